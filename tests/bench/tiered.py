@@ -83,8 +83,8 @@ def opened(kind: str, folder: Path) -> Iterator[dict[str, str]]:
     if kind == "folder":
         yield {"url": f"file://{folder}"}
     else:
-        with seaweed(folder, "bench") as options:
-            yield {"url": "s3://bench/old", **options}
+        with seaweed(folder) as server:
+            yield {"url": "s3://bucket/old", **server.options()}
 
 
 @contextmanager

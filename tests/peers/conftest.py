@@ -14,6 +14,7 @@ import pytest
 
 from support.brokers import Broker, Missing, start_kafka, start_strandline
 from support.compare import Stage, absent, present
+from support.seaweed import Seaweed, seaweed
 from support.secure import Keys, SecureBroker, make_keys, start_secure
 from support.three import KafkaCluster
 from support.tools import Tools
@@ -72,6 +73,16 @@ def three(folder: Path) -> Iterator[KafkaCluster]:
         raise
     yield cluster
     cluster.stop()
+
+
+@pytest.fixture(scope="session")
+def s3(folder: Path) -> Iterator[Seaweed]:
+    """A running S3 store with an Iceberg catalog."""
+    try:
+        with seaweed(folder / "seaweed") as server:
+            yield server
+    except Missing as missing:
+        absent(missing)
 
 
 @pytest.fixture(scope="session")

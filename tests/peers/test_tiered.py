@@ -8,9 +8,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 import strandline as sl
-from support.brokers import Missing
-from support.compare import absent
-from support.seaweed import seaweed
+from support.seaweed import Seaweed, as_config
 from support.tools import Tools
 from support.topics import at
 
@@ -22,21 +20,12 @@ COUNT = 2_000
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    try:
-        with seaweed(tmp_path_factory.mktemp("seaweed"), "bucket") as options:
-            yield options
-    except Missing as missing:
-        absent(missing)
-
-
-@pytest.fixture(scope="module")
-def cluster(store: dict[str, str]) -> Iterator[sl.Cluster]:
+def cluster(s3: Seaweed) -> Iterator[sl.Cluster]:
     """A broker with a topic whose first 95 % are only in the store, one transaction of which was aborted."""
     settings = {
         "remote_log_storage_system_enable": True,
         "object_store_url": "s3://bucket/folder",
-        "object_store_options": ",".join(f"{name}={value}" for name, value in store.items()),
+        "object_store_options": as_config(s3.options()),
     }
     with sl.Cluster(clock="manual", **settings) as cluster:
         configs = {"segment_bytes": 1 << 20, "local_retention_bytes": 1, "retention_ms": -1}
@@ -54,7 +43,7 @@ def cluster(store: dict[str, str]) -> Iterator[sl.Cluster]:
         # The broker copies, then deletes what is copied.
         cluster.clock.advance("31s")
         cluster.clock.advance("5m")
-        assert local_start(cluster) > 0.9 * COUNT
+        assert local_start(cluster) > 0.95 * COUNT
         yield cluster
 
 
@@ -95,3 +84,6 @@ def test_javas_consumer_and_tools(cluster: sl.Cluster, tools: Tools) -> None:
     assert offset("earliest") == 0
     assert offset("latest-tiered") == offset("earliest-pending-upload") - 1 >= local - 1
     assert offset(str(FIRST + 42)) == 42
+    position = ("--topic", TOPIC, "--partition", "0", "--offset", str(offset(str(FIRST + 1_000))))
+    done = tools.java("console-consumer", *server, *position, *form, "--max-messages", "1000").ok()
+    assert [int(line) for line in done.lines] == list(range(1_000, COUNT))

@@ -8,13 +8,40 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from .brokers import Missing
 
 #: Installed by `make engines`.
 WEED = Path(sys.prefix) / ".seaweedfs" / "bin" / "weed"
-KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "testtest"}
+#: The ids of the keys that the server accepts. The secret of each is its id twice.
+FIRST_KEY, SECOND_KEY = "test", "next"
+
+
+@dataclass(frozen=True)
+class Seaweed:
+    """A running server."""
+
+    #: The address of its S3 store.
+    endpoint: str
+    #: The address of its Iceberg catalog, which has the warehouse `s3://warehouse`.
+    catalog: str
+
+    def options(self, key: str = FIRST_KEY) -> dict[str, str]:
+        """Return the options of a store, as brokers and scans take them."""
+        keys = {"aws_access_key_id": key, "aws_secret_access_key": key * 2}
+        return {**keys, "aws_endpoint": self.endpoint, "aws_region": "us-east-1"}
+
+    def reader_options(self, key: str = FIRST_KEY) -> dict[str, str]:
+        """Return the same options with the names of Iceberg."""
+        keys = {"s3.access-key-id": key, "s3.secret-access-key": key * 2}
+        return {**keys, "s3.endpoint": self.endpoint, "s3.region": "us-east-1"}
+
+
+def as_config(options: dict[str, str]) -> str:
+    """Return options as the value of a config."""
+    return ",".join(f"{name}={value}" for name, value in options.items())
 
 
 def free_ports(count: int) -> list[int]:
@@ -39,39 +66,35 @@ def is_open(port: int) -> bool:
 
 
 @contextlib.contextmanager
-def seaweed(folder: Path, bucket: str, catalog: int | None = None) -> Iterator[dict[str, str]]:
-    """Run the server with one bucket, and return the options to reach it.
-
-    It has an Iceberg catalog at the port `catalog`, with the warehouse `s3://warehouse`.
-    """
+def seaweed(folder: Path) -> Iterator[Seaweed]:
+    """Run the server with the bucket `bucket`."""
     weed = str(WEED) if WEED.exists() else shutil.which("weed")
     if weed is None:
         raise Missing("no SeaweedFS here: run make engines, which needs micromamba")
     folder.mkdir(parents=True, exist_ok=True)
-    master, volume, filer, s3, other = free_ports(5)
+    master, volume, filer, s3, catalog = free_ports(5)
     command = [weed, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]
     command += [f"-master.port={master}", f"-volume.port={volume}", f"-filer.port={filer}"]
-    command += [f"-s3.port.iceberg={catalog or other}", "-master.volumeSizeLimitMB=64", "-volume.max=100"]
-    environment = {**os.environ, **KEYS}
+    command += [f"-s3.port.iceberg={catalog}", "-master.volumeSizeLimitMB=64", "-volume.max=100"]
+    environment = {**os.environ, "AWS_ACCESS_KEY_ID": FIRST_KEY, "AWS_SECRET_ACCESS_KEY": FIRST_KEY * 2}
     log = (folder / "log.txt").open("w")
     with log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as server:
         try:
             create = [weed, "shell", f"-master=127.0.0.1:{master}", f"-filer=127.0.0.1:{filer}"]
             deadline = time.monotonic() + 40
+            commands = [
+                "s3tables.bucket -create -name warehouse -account admin",
+                f"s3.configure -user second -access_key {SECOND_KEY} -secret_key {SECOND_KEY * 2} -actions Admin -apply",
+                "s3.bucket.create -name bucket",
+                "s3.bucket.list\n",
+            ]
             while True:
-                text = f"s3.bucket.create -name {bucket}\ns3.bucket.list\n"
-                if catalog:
-                    text = f"s3tables.bucket -create -name warehouse -account admin\n{text}"
+                text = "\n".join(commands)
                 done = subprocess.run(create, input=text, capture_output=True, text=True, timeout=30, check=False)
-                if f"  {bucket}" in done.stdout and is_open(s3):
+                if "  bucket" in done.stdout and is_open(s3):
                     break
                 assert time.monotonic() < deadline, (folder / "log.txt").read_text()[-2000:]
-            yield {
-                "aws_access_key_id": KEYS["AWS_ACCESS_KEY_ID"],
-                "aws_secret_access_key": KEYS["AWS_SECRET_ACCESS_KEY"],
-                "aws_endpoint": f"http://127.0.0.1:{s3}",
-                "aws_region": "us-east-1",
-            }
+            yield Seaweed(f"http://127.0.0.1:{s3}", f"http://127.0.0.1:{catalog}")
         finally:
             # A clean stop takes ten seconds, and its data is deleted anyway.
             server.kill()

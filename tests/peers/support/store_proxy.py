@@ -1,0 +1,124 @@
+"""An HTTP proxy on loopback in front of an S3 store, which fails on purpose."""
+
+import contextlib
+import enum
+import http.client
+import re
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
+
+
+class Fault(enum.Enum):
+    """What happens to a request."""
+
+    NONE = enum.auto()
+    #: It waits for `StoreProxy.delay`.
+    SLOW = enum.auto()
+    #: It gets status 503, and has no effect.
+    REFUSED = enum.auto()
+    #: It has its effect, and the connection is closed instead of a response.
+    RESPONSE_LOST = enum.auto()
+    #: The connection is closed after half of its body, or after half of the response if it has no body.
+    CUT = enum.auto()
+    #: It waits until `StoreProxy.recover`, and then the connection is closed.
+    HANGS = enum.auto()
+
+
+class StoreProxy(ThreadingHTTPServer):
+    """The proxy. It keeps the header Host, so that signatures stay valid."""
+
+    request_queue_size = 128
+
+    def __init__(self, store: str) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.store = urlsplit(store).netloc
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        #: Chooses the fault of a request by its method and its path with the query.
+        self.choose: Callable[[str, str], Fault] = lambda _method, _path: Fault.NONE
+        #: The seconds of a slow request.
+        self.delay = 0.0
+        #: The ids of the keys that have expired.
+        self.expired: set[str] = set()
+        #: How many requests had each fault, and how many were sent with an expired key.
+        self.faults: Counter[Fault] = Counter()
+        self.with_expired_key = 0
+        self.recovered = threading.Event()
+
+    def fail(self, fault: Fault) -> None:
+        """Give each further request this fault."""
+        self.choose = lambda _method, _path: fault
+
+    def recover(self) -> None:
+        """End all faults."""
+        self.fail(Fault.NONE)
+        waiting, self.recovered = self.recovered, threading.Event()
+        waiting.set()
+
+    def handle_error(self, request: object, client_address: object) -> None:
+        """Ignore clients that have closed their connection."""
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: StoreProxy
+
+    def forward(self) -> None:
+        proxy, recovered = self.server, self.server.recovered
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        key = re.search(r"Credential=([^/]+)/", self.headers.get("Authorization", ""))
+        if key and key[1] in proxy.expired:
+            proxy.with_expired_key += 1
+            return self.refuse(400, "ExpiredToken")
+        fault = proxy.choose(self.command, self.path)
+        proxy.faults[fault] += 1
+        if fault is Fault.REFUSED:
+            return self.refuse(503, "ServiceUnavailable")
+        if fault is Fault.SLOW:
+            recovered.wait(proxy.delay)
+        self.close_connection = fault in (Fault.HANGS, Fault.RESPONSE_LOST, Fault.CUT)
+        if fault is Fault.HANGS:
+            recovered.wait()
+            return None
+        with contextlib.closing(http.client.HTTPConnection(proxy.store, timeout=30)) as store:
+            if fault is Fault.CUT and body:
+                return store.request(self.command, self.path, body[: len(body) // 2], dict(self.headers))
+            store.request(self.command, self.path, body, dict(self.headers))
+            response = store.getresponse()
+            content = response.read()
+        if fault is Fault.RESPONSE_LOST:
+            return None
+        headers = {name.lower(): value for name, value in response.getheaders()}
+        headers.pop("transfer-encoding", None)
+        headers.setdefault("content-length", str(len(content)))
+        return self.respond(response.status, headers, content[: len(content) // 2] if fault is Fault.CUT else content)
+
+    def refuse(self, status: int, code: str) -> None:
+        content = f"<Error><Code>{code}</Code></Error>".encode()
+        self.respond(status, {"content-length": str(len(content))}, b"" if self.command == "HEAD" else content)
+
+    def respond(self, status: int, headers: dict[str, str], content: bytes) -> None:
+        self.send_response_only(status)
+        for name, value in headers.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(content)
+
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward  # noqa: N815
+
+
+@contextlib.contextmanager
+def store_proxy(store: str) -> Iterator[StoreProxy]:
+    """Run a proxy for the store at this URL."""
+    with StoreProxy(store) as proxy:
+        serving = threading.Thread(target=proxy.serve_forever, args=(0.05,))
+        serving.start()
+        try:
+            yield proxy
+        finally:
+            proxy.recover()
+            proxy.shutdown()
+            serving.join()
