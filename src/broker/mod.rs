@@ -21,7 +21,8 @@
 //! | `ActiveController` | has the duties of the active controller, such as fencing brokers that are gone | `active_controller` |
 //!
 //! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
-//! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker. `telemetry/` collects the metrics of clients, `metrics/`
+//! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
+//! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
 //! returns the state of all this as numbers, `disk` decides what happens if the disk fails, and `request_faults` injects
 //! errors for tests.
 
@@ -40,6 +41,7 @@ mod node;
 mod partitions;
 mod peers;
 mod publisher;
+mod remote_store;
 mod request_faults;
 pub mod schemas;
 mod shares;

@@ -19,6 +19,7 @@ use super::metadata::configs::{ThrottledLists, log_config, throttle_rates, warn_
 use super::node::Node;
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
+use super::remote_store;
 use super::telemetry::Telemetry;
 use crate::common::ids::{TopicPartition, Uuid};
 use crate::config::topic;
@@ -26,6 +27,7 @@ use crate::controller::Applied;
 use crate::metadata::image::TopicImage;
 use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
 use crate::replica::PartitionSpec;
+use crate::store::Store;
 
 /// What a sequence of records affects.
 #[derive(Debug, Default)]
@@ -94,6 +96,7 @@ pub(super) struct Publisher {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) other_brokers: Arc<OtherBrokers>,
+    pub(super) object_store: Option<Store>,
 }
 
 impl Publisher {
@@ -273,6 +276,9 @@ impl Publisher {
                 warn_of_refused(&refused);
                 values.without_effect().for_each(|notice| tracing::info!("{notice}"));
                 self.other_brokers.follow(&values);
+                if let Some(store) = &self.object_store {
+                    remote_store::configure(store, &values);
+                }
                 if let Some(old_segments) = &self.partitions.old_segments {
                     old_segments.configure(&values);
                 }

@@ -26,7 +26,7 @@ use super::shares::SharePartitions;
 use super::tables::{self, Tables};
 use super::telemetry::Telemetry;
 use super::tiered::{self, OldSegments};
-use super::{Broker, Node, active_controller};
+use super::{Broker, Node, active_controller, remote_store};
 use crate::client::Doors;
 use crate::common::clock::SharedClock;
 use crate::common::ids::{NodeId, Timestamp, Uuid};
@@ -76,7 +76,7 @@ pub struct BrokerOptions {
     /// Whether metadata changes are synced to disk before they take effect. Not needed for data that is deleted with
     /// the broker.
     pub durable: bool,
-    /// The store of old segments, instead of `object.store.url`.
+    /// The store of old segments and tables, instead of `object.store.url`.
     pub object_store: Option<Store>,
 }
 
@@ -165,7 +165,12 @@ impl Broker {
         let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
         super::metadata::configs::warn_of_refused(&refused);
         let authorizer = Authorizer::of(&properties, &controller).map_err(OpenError::Unsupported)?;
-        let places = tables::Places::open(&properties, &doors).map_err(OpenError::Unsupported)?;
+        let object_store = match options.object_store {
+            Some(store) => Some(store),
+            None => remote_store::open(&properties, &values).map_err(OpenError::Unsupported)?,
+        };
+        tables::check_options(&properties).map_err(OpenError::Unsupported)?;
+        let outside = tables::Outside::of(&properties, &doors).map_err(OpenError::Unsupported)?;
         let node = Arc::new(Node {
             id: node_id,
             cluster_id: Str::from(meta.cluster_id),
@@ -187,14 +192,11 @@ impl Broker {
             blocking(move || Ok(ReplicaManager::measured(dir, clock, metrics)?))
         };
         let replicas = Arc::new(opening.await?);
-        let object_store = match options.object_store {
-            Some(store) => Some(store),
-            None => tiered::open_store(&node.properties).map_err(OpenError::Unsupported)?,
-        };
-        if object_store.is_none() {
+        let for_segments = object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
+        if for_segments.is_none() {
             metadata.read(tiered::check_topics).map_err(OpenError::Unsupported)?;
         }
-        let old_segments = match object_store {
+        let old_segments = match for_segments {
             Some(store) => {
                 let place = (replicas.dir().handles().fs().clone(), replicas.root().to_owned());
                 Some(Arc::new(OldSegments::new(node.clone(), metadata.clone(), store, place)))
@@ -214,7 +216,7 @@ impl Broker {
             let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
             Broker {
                 schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
-                tables: Tables::new(&partitions, &other_brokers, &access, places),
+                tables: Tables::new(&partitions, &other_brokers, &access, object_store.clone(), outside),
                 shares: SharePartitions::new(&partitions, &coordinators, &to_controller, &other_brokers),
                 coordinators,
                 fetch_sessions: FetchSessions::new(slots),
@@ -243,6 +245,7 @@ impl Broker {
             lifecycle: broker.lifecycle.clone(),
             telemetry: broker.telemetry.clone(),
             other_brokers: broker.other_brokers.clone(),
+            object_store,
         };
         broker.other_brokers.follow(&broker.node.values());
         publisher.start();

@@ -20,14 +20,12 @@ use super::local::{LocalCluster, LocalError, Member, voters};
 use super::network::Network;
 use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
-use super::settings::BrokerSettings;
 use crate::broker::{Broker, BrokerCut};
 use crate::common::clock::SharedClock;
 use crate::common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
-use crate::config::broker as key;
 use crate::config::rules::data_dirs;
 use crate::controller::{Voter, read_metadata};
-use crate::log::fs::{Durability, FileSystem, SharedFs};
+use crate::log::fs::{Durability, SharedFs};
 use crate::log::meta_properties::MetaProperties;
 use crate::metadata::Image;
 use crate::snapshot::{Assembled, CopyError, Parts, Target, Wanted, assemble, distribute, identity, sync_all};
@@ -52,22 +50,6 @@ pub struct ForkOptions {
     pub durable: bool,
 }
 
-/// Lets a copy with the cluster id `copy` read the old segments of the original, if those are in an object store.
-async fn share_old_segments(fs: &dyn FileSystem, original: &BrokerSettings, copy: &str) -> Result<(), CopyError> {
-    // The brokers run with these settings, so they are right.
-    let Ok(values) = original.values() else { return Ok(()) };
-    let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
-    let (Some(url), Some(root)) = (url, data_dirs(&values).into_iter().next()) else { return Ok(()) };
-    let Some(meta) = MetaProperties::read(fs, Path::new(&root))? else { return Ok(()) };
-    let options = values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default();
-    let options = store::parse(&options).map_err(TopicsError::from)?;
-    match StoredTopics::list(&url, &options, Some(&meta.cluster_id)).await {
-        // Nothing was copied to the store yet.
-        Err(TopicsError::Empty(_) | TopicsError::Cluster { .. }) => Ok(()),
-        topics => Ok(topics?.share_with(copy).await?),
-    }
-}
-
 /// What a copy contains.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Selection<'a> {
@@ -80,6 +62,23 @@ pub(super) struct Selection<'a> {
 }
 
 impl LocalCluster {
+    /// Lets a copy with the cluster id `copy` read the old segments of this cluster, if those are in an object store.
+    async fn share_old_segments(&self, copy: &str) -> Result<(), CopyError> {
+        // The brokers run with these settings, so they are right.
+        let Ok(values) = self.members[0].settings.values() else { return Ok(()) };
+        let (Some((url, options)), Some(root)) = (self.store_of_old_segments(), data_dirs(&values).into_iter().next())
+        else {
+            return Ok(());
+        };
+        let Some(meta) = MetaProperties::read(self.file_system().as_ref(), Path::new(&root))? else { return Ok(()) };
+        let options = store::parse(&options).map_err(TopicsError::from)?;
+        match StoredTopics::list(&url, &options, Some(&meta.cluster_id)).await {
+            // Nothing was copied to the store yet.
+            Err(TopicsError::Empty(_) | TopicsError::Cluster { .. }) => Ok(()),
+            topics => Ok(topics?.share_with(copy).await?),
+        }
+    }
+
     /// Returns a copy of this cluster as of a moment during this call. Its data is in the new folder `dir`.
     ///
     /// # Errors
@@ -90,7 +89,7 @@ impl LocalCluster {
         let copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
         let cluster_id = Uuid::random().to_string();
-        share_old_segments(self.file_system().as_ref(), &self.members[0].settings, &cluster_id).await?;
+        self.share_old_segments(&cluster_id).await?;
         let (fs, now) = (self.file_system(), self.now());
         let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
         let changes = Changes::default();

@@ -35,9 +35,12 @@ pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LogSource
 
 impl LocalCluster {
     /// Returns the URL and the options of the object store with the old segments of topics; `None` if no topic may have
-    /// any.
+    /// any. The options are the current ones if a broker runs in this process, and otherwise those in the properties.
     pub fn store_of_old_segments(&self) -> Option<(String, String)> {
-        let values = self.members.first()?.settings.values().ok()?;
+        let values = match self.running().first() {
+            Some(broker) => broker.node().values(),
+            None => self.members.first()?.settings.values().ok()?.into(),
+        };
         let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE))?;
         // A store in the memory of a broker is only there.
         (!url.starts_with("memory:")).then_some(())?;

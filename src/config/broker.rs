@@ -124,13 +124,15 @@ keys! {
     ICEBERG_CATALOG_LISTENER: Option<Text> = "iceberg.catalog.listener", (null), Any, Medium, Honoured;
     /// What the catalog of Iceberg tables sends to readers, besides the tables: name=value, separated by commas, such as
     /// s3.endpoint, or s3.access-key-id and s3.secret-access-key of a user who may only read. Only Strandline has this key.
-    ICEBERG_CATALOG_CLIENT_OPTIONS: Option<Password> = "iceberg.catalog.client.options", (null), Any, Medium, Honoured;
+    ICEBERG_CATALOG_CLIENT_OPTIONS: Option<Password> = "iceberg.catalog.client.options", (null), Any, Medium, Honoured,
+        ClusterWide;
     /// The URL of another catalog with Iceberg's REST protocol, which gets each commit of a table too. Only Strandline has
     /// this key.
     ICEBERG_REST_CATALOG_URL: Option<Text> = "iceberg.rest.catalog.url", (null), Any, Medium, Honoured;
     /// How to use the other catalog: warehouse, namespace, token or credential, and ssl.*, as name=value, separated by
     /// commas. Only Strandline has this key.
-    ICEBERG_REST_CATALOG_OPTIONS: Option<Password> = "iceberg.rest.catalog.options", (null), Any, Medium, Honoured;
+    ICEBERG_REST_CATALOG_OPTIONS: Option<Password> = "iceberg.rest.catalog.options", (null), Any, Medium, Honoured,
+        ClusterWide;
 
     // Connections.
 

@@ -135,9 +135,13 @@ impl Source {
         self.registry.as_ref()
     }
 
-    /// Returns the object store with old records of the topics, if it is known.
-    pub(crate) fn store(&self) -> Option<&Files> {
-        self.store.as_ref()
+    /// Returns the object store with old records of the topics, if it is known. If the brokers run in this process, it has
+    /// their current keys.
+    pub(crate) fn store(&self) -> PyResult<Option<&Files>> {
+        if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
+            store_logs::use_keys_of(&brokers.local, files)?;
+        }
+        Ok(self.store.as_ref())
     }
 
     /// Returns the clock, network and runtime that its clients use.

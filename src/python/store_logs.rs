@@ -8,6 +8,7 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 
 use strandline::arrow::{FetchSource, ScanError, Source as _, source::SharedSource};
+use strandline::cluster::LocalCluster;
 use strandline::protocol::ErrorCode;
 use strandline::store::{Options, Store, StoreError};
 use strandline::tiered::Files;
@@ -80,7 +81,7 @@ pub(super) fn client_keys(
     Ok([(URL.to_owned(), url)].into_iter().chain(options).collect())
 }
 
-/// Reads the options of a store as they stand in a broker's configuration.
+/// Parses the options of a store from a broker's config.
 pub(super) fn options(text: &str) -> PyResult<Vec<(String, String)>> {
     strandline::store::parse(text).map(Options::into_pairs).map_err(invalid)
 }
@@ -93,13 +94,19 @@ pub(super) fn of_client(config: &[(String, String)]) -> PyResult<Option<Files>> 
     Ok(Some(Files::new(store)))
 }
 
+/// Gives the client's access to a store the current options of the cluster's brokers.
+pub(super) fn use_keys_of(cluster: &LocalCluster, files: &Files) -> PyResult<()> {
+    let Some((_, options)) = cluster.store_of_old_segments() else { return Ok(()) };
+    strandline::store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
+}
+
 fn invalid(error: StoreError) -> PyErr {
     PyValueError::new_err(error.to_string())
 }
 
 /// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
 pub(super) fn joined(cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
-    Ok(match cluster.store() {
+    Ok(match cluster.store()? {
         Some(files) => Arc::new(JoinedSource::new(brokers, files.clone(), runtime::handle()?.clone())),
         None => Arc::new(brokers),
     })
@@ -107,7 +114,7 @@ pub(super) fn joined(cluster: &Source, brokers: FetchSource) -> PyResult<SharedS
 
 /// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
 pub(super) fn checked(py: Python<'_>, cluster: &Source, brokers: FetchSource) -> PyResult<SharedSource> {
-    let Some(files) = cluster.store() else { return Ok(Arc::new(brokers)) };
+    let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
     let source = JoinedSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
     let checking = source.clone();
     match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {

@@ -7,6 +7,7 @@
 //! A cloud's machine can get keys from its metadata service. That is done only if the option `machine_identity` is
 //! true, so that a store without keys is an error at once, and not a request to an address that no config has.
 
+mod cloud;
 #[cfg(test)]
 pub(crate) mod faulty;
 mod options;
@@ -15,29 +16,43 @@ mod read;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore};
+use parking_lot::RwLock;
 
+use cloud::Cloud;
 pub use options::{Options, parse};
 pub use read::read;
 
 /// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its old segments.
 pub const TABLES: &str = "tables";
 
-/// An object store, and the folder in it that belongs to its user.
+/// An object store, and the folder in it that belongs to its user. Clones share the options, so that new keys reach all.
 #[derive(Debug, Clone)]
 pub struct Store {
-    /// The store.
-    pub objects: Arc<dyn ObjectStore>,
+    backend: Backend,
     /// The folder: all names begin with it.
     pub root: Path,
     /// Its URL, for messages and for other programs.
     pub url: String,
+}
+
+/// Where the objects are.
+#[derive(Debug, Clone)]
+enum Backend {
+    /// In a store without keys.
+    Fixed(Arc<dyn ObjectStore>),
+    /// In a cloud, whose client is replaced when the options change.
+    Cloud(Cloud, Arc<RwLock<Client>>),
+}
+
+/// The client of a cloud, and the options with which it was created.
+#[derive(Debug)]
+struct Client {
+    objects: Arc<dyn ObjectStore>,
+    options: Options,
 }
 
 /// The reason why a store cannot be opened.
@@ -48,9 +63,9 @@ pub enum StoreError {
         "{0} is not the URL of an object store: use s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or a folder"
     )]
     Url(String),
-    /// An option has no `=`.
-    #[error("the option {0} of the object store has no value: write name=value")]
-    NoValue(String),
+    /// The option with this number has no `=`. Its text is left out, because it may be a part of a secret.
+    #[error("option {0} has no '=': each must be name=value, and a value cannot contain a comma")]
+    NoValue(usize),
     /// An option does not exist.
     #[error("{url} has no option {name}: {kind} has, for example, {examples}")]
     Option {
@@ -92,25 +107,6 @@ pub enum StoreError {
     },
 }
 
-/// The kinds of stores in the cloud.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cloud {
-    S3,
-    Google,
-    Azure,
-}
-
-impl Cloud {
-    fn of(scheme: &str) -> Option<Cloud> {
-        match scheme {
-            "s3" | "s3a" => Some(Cloud::S3),
-            "gs" => Some(Cloud::Google),
-            "az" | "azure" | "abfs" | "abfss" => Some(Cloud::Azure),
-            _ => None,
-        }
-    }
-}
-
 impl Store {
     /// Opens the store at a URL, or in a folder, which is created.
     ///
@@ -125,75 +121,38 @@ impl Store {
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let root = Path::parse(folder).map_err(|_| unknown())?;
         if scheme == "memory" {
-            return Ok(Store { objects: Arc::new(InMemory::new()), root, url: url.to_owned() });
+            return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
         let cloud = Cloud::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
-        use_ring();
-        let refused = |source| StoreError::Refused { url: url.to_owned(), source };
-        let objects: Arc<dyn ObjectStore> = match cloud {
-            Cloud::S3 => {
-                let mut builder = AmazonS3Builder::new().with_url(url);
-                for (name, value) in options.of("AWS_") {
-                    let key = known::<AmazonS3ConfigKey>(url, &name, "S3", "aws_region, aws_endpoint")?;
-                    builder = builder.with_config(key, value);
-                }
-                let has = |key| builder.get_config_value(&key).is_some_and(|value| is_set(&value));
-                let keys = [
-                    AmazonS3ConfigKey::AccessKeyId,
-                    AmazonS3ConfigKey::SkipSignature,
-                    AmazonS3ConfigKey::WebIdentityTokenFile,
-                    AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-                    AmazonS3ConfigKey::ContainerCredentialsFullUri,
-                ];
-                let has_keys = keys.into_iter().any(has);
-                options.check_keys(has_keys, url, "aws_access_key_id and aws_secret_access_key")?;
-                if builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some_and(|url| url.starts_with("http://"))
-                {
-                    let plain = AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp);
-                    builder = builder.with_config(plain, "true");
-                }
-                Arc::new(builder.build().map_err(refused)?)
-            }
-            Cloud::Google => {
-                let mut builder = GoogleCloudStorageBuilder::new().with_url(url);
-                for (name, value) in options.of("GOOGLE_") {
-                    let key = known::<GoogleConfigKey>(url, &name, "Google's store", "google_service_account")?;
-                    builder = builder.with_config(key, value);
-                }
-                let has = |key| builder.get_config_value(&key).is_some_and(|value| is_set(&value));
-                let keys = [
-                    GoogleConfigKey::ServiceAccount,
-                    GoogleConfigKey::ServiceAccountKey,
-                    GoogleConfigKey::ApplicationCredentials,
-                    GoogleConfigKey::BearerToken,
-                    GoogleConfigKey::SkipSignature,
-                ];
-                let has_keys = keys.into_iter().any(has);
-                options.check_keys(has_keys, url, "google_service_account")?;
-                Arc::new(builder.build().map_err(refused)?)
-            }
-            Cloud::Azure => {
-                let mut builder = MicrosoftAzureBuilder::new().with_url(url);
-                for (name, value) in options.of("AZURE_") {
-                    let examples = "azure_storage_account_name, azure_storage_account_key";
-                    let key = known::<AzureConfigKey>(url, &name, "Azure's store", examples)?;
-                    builder = builder.with_config(key, value);
-                }
-                let has = |key| builder.get_config_value(&key).is_some_and(|value| is_set(&value));
-                let keys = [
-                    AzureConfigKey::AccessKey,
-                    AzureConfigKey::SasKey,
-                    AzureConfigKey::Token,
-                    AzureConfigKey::ClientSecret,
-                    AzureConfigKey::FederatedTokenFile,
-                    AzureConfigKey::SkipSignature,
-                ];
-                let has_keys = keys.into_iter().any(has);
-                options.check_keys(has_keys, url, "azure_storage_account_name and azure_storage_account_key")?;
-                Arc::new(builder.build().map_err(refused)?)
-            }
-        };
-        Ok(Store { objects, root, url: url.to_owned() })
+        let client = Client { objects: cloud.client(url, options)?, options: options.clone() };
+        Ok(Store { backend: Backend::Cloud(cloud, Arc::new(RwLock::new(client))), root, url: url.to_owned() })
+    }
+
+    /// Returns a store with these objects, which has no options.
+    pub fn over(objects: Arc<dyn ObjectStore>, root: Path, url: &str) -> Store {
+        Store { backend: Backend::Fixed(objects), root, url: url.to_owned() }
+    }
+
+    /// Returns the client for one request. It must not be kept, because its keys may expire.
+    pub fn objects(&self) -> Arc<dyn ObjectStore> {
+        match &self.backend {
+            Backend::Fixed(objects) => objects.clone(),
+            Backend::Cloud(_, client) => client.read().objects.clone(),
+        }
+    }
+
+    /// Replaces the options for all further requests, also those of clones.
+    ///
+    /// # Errors
+    /// [`StoreError`]. The earlier options then stay.
+    pub fn set_options(&self, options: &Options) -> Result<(), StoreError> {
+        if let Backend::Cloud(cloud, client) = &self.backend
+            && client.read().options != *options
+        {
+            let objects = cloud.client(&self.url, options)?;
+            *client.write() = Client { objects, options: options.clone() };
+        }
+        Ok(())
     }
 
     /// Returns whether the store is a folder, so that the system caches what is read.
@@ -209,31 +168,8 @@ impl Store {
         let objects = LocalFileSystem::new_with_prefix(&folder)
             .map_err(|source| StoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
-        Ok(Store { objects: Arc::new(objects), root: Path::default(), url })
+        Ok(Store::over(Arc::new(objects), Path::default(), &url))
     }
-}
-
-/// Returns the option with this name, in upper or lower case.
-fn known<K: std::str::FromStr>(
-    url: &str,
-    name: &str,
-    kind: &'static str,
-    examples: &'static str,
-) -> Result<K, StoreError> {
-    let unknown = |_| StoreError::Option { url: url.to_owned(), name: name.to_owned(), kind, examples };
-    name.to_ascii_lowercase().parse().map_err(unknown)
-}
-
-/// Returns whether a value is more than a default.
-fn is_set(value: &str) -> bool {
-    !["", "false"].contains(&value)
-}
-
-/// Makes the HTTP client use the TLS of the rest of this program. The first call counts.
-// rustls prefers a provider with post-quantum algorithms, whose C library is far larger.
-#[allow(deprecated)]
-fn use_ring() {
-    let _already = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
 }
 
 #[cfg(test)]
@@ -267,7 +203,20 @@ mod tests {
             error("s3://bucket", "aws_regoin=x"),
             "s3://bucket has no option aws_regoin: S3 has, for example, aws_region, aws_endpoint"
         );
-        assert!(parse("aws_region").unwrap_err().to_string().contains("write name=value"));
+        let split = parse("aws_region=x, aws_secret_access_key=sec,ret").unwrap_err().to_string();
+        assert!(split.starts_with("option 3 has no '='") && !split.contains("ret"), "{split}");
+    }
+
+    #[test]
+    fn new_options_reach_all_clones_unless_they_are_wrong() {
+        let keys = |id: &str| parse(&format!("aws_access_key_id={id},aws_secret_access_key=s")).unwrap().alone();
+        let store = Store::open("s3://bucket", &keys("first")).unwrap();
+        let (clone, first) = (store.clone(), store.objects());
+        store.set_options(&keys("first")).unwrap();
+        store.set_options(&Options::default().alone()).unwrap_err();
+        assert!(Arc::ptr_eq(&clone.objects(), &first));
+        store.set_options(&keys("second")).unwrap();
+        assert!(!Arc::ptr_eq(&clone.objects(), &first));
     }
 
     #[test]

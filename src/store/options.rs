@@ -8,7 +8,7 @@ use super::StoreError;
 const MACHINE_IDENTITY: &str = "machine_identity";
 
 /// The options of a store: the given ones over those in the environment.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Options {
     given: BTreeMap<String, String>,
     without_environment: bool,
@@ -27,13 +27,13 @@ impl FromIterator<(String, String)> for Options {
     }
 }
 
-/// Reads options as they stand in a configuration.
+/// Parses options from the value of a config.
 ///
 /// # Errors
 /// [`StoreError::NoValue`].
 pub fn parse(text: &str) -> Result<Options, StoreError> {
-    let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(|pair| {
-        let (name, value) = pair.split_once('=').ok_or_else(|| StoreError::NoValue(pair.to_owned()))?;
+    let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).zip(1..).map(|(pair, number)| {
+        let (name, value) = pair.split_once('=').ok_or(StoreError::NoValue(number))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     });
     pairs.collect()
@@ -45,7 +45,7 @@ impl Options {
         self.given.into_iter().collect()
     }
 
-    /// The same options without those of the environment.
+    /// Returns the same options without those of the environment.
     #[must_use]
     pub fn alone(self) -> Options {
         Options { without_environment: true, ..self }

@@ -56,14 +56,14 @@ mod tests {
         let (path, buffers) = (Path::from("a/b"), BufferPool::new(1 << 20));
         for url in [&*dir.path().to_string_lossy(), "memory://"] {
             let store = Store::open(url, &Default::default()).unwrap();
-            store.objects.put(&path, PutPayload::from(whole.clone())).await.unwrap();
+            store.objects().put(&path, PutPayload::from(whole.clone())).await.unwrap();
             for range in [0..300_000, 7..8, 100_000..250_000, 299_999..300_001] {
-                let found = read(&*store.objects, &path, range.clone(), &buffers).await.unwrap();
+                let found = read(&*store.objects(), &path, range.clone(), &buffers).await.unwrap();
                 assert_eq!(found, whole[range.start as usize..range.end.min(300_000) as usize], "{url} {range:?}");
             }
-            let past = read(&*store.objects, &path, 300_000..300_001, &buffers).await;
+            let past = read(&*store.objects(), &path, 300_000..300_001, &buffers).await;
             assert!(past.is_err(), "{url}");
-            let missing = read(&*store.objects, &Path::from("a/c"), 0..1, &buffers).await.unwrap_err();
+            let missing = read(&*store.objects(), &Path::from("a/c"), 0..1, &buffers).await.unwrap_err();
             assert!(matches!(missing, object_store::Error::NotFound { .. }), "{url}: {missing}");
         }
         assert!(buffers.kept() > 0, "the buffers were returned");

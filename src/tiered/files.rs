@@ -12,7 +12,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
-use parking_lot::RwLock;
 
 use super::names::{self, PartitionName};
 use super::object::{Damaged, SegmentObject, Tail};
@@ -62,7 +61,7 @@ impl StoreError {
 /// Accesses the files of old segments in a store. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Files {
-    store: Arc<RwLock<Store>>,
+    store: Store,
     part: usize,
     buffers: BufferPool,
 }
@@ -70,7 +69,7 @@ pub struct Files {
 impl Files {
     /// Creates the access to a store.
     pub fn new(store: Store) -> Files {
-        Files { store: Arc::new(RwLock::new(store)), part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
+        Files { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
     }
 
     /// Returns the same access with parts of this size, so that small segments have several.
@@ -81,25 +80,25 @@ impl Files {
 
     /// Returns the URL of the store.
     pub fn url(&self) -> String {
-        self.store.read().url.clone()
+        self.store.url.clone()
     }
 
     /// Returns whether the store is a folder.
     pub fn is_folder(&self) -> bool {
-        self.store.read().is_folder()
+        self.store.is_folder()
     }
 
-    /// Replaces the access to the store, because its keys have changed.
-    pub fn reopen(&self, store: Store) {
-        *self.store.write() = store;
+    /// Returns the store.
+    pub fn store(&self) -> &Store {
+        &self.store
     }
 
     fn root(&self) -> Path {
-        self.store.read().root.clone()
+        self.store.root.clone()
     }
 
     fn objects(&self) -> Arc<dyn ObjectStore> {
-        self.store.read().objects.clone()
+        self.store.objects()
     }
 
     fn path(&self, name: &str) -> Path {

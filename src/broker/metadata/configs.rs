@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::broker::metadata::{ClusterMetadata, ForClient, for_client};
+use crate::broker::{remote_store, tables};
 use crate::common::ids::NodeId;
 use crate::config::alter::Alteration;
 use crate::config::listener::{self, Role};
@@ -62,10 +63,10 @@ impl ClusterMetadata {
             Err(refusal) => return Ok(Err(refusal)),
         };
         let under = self.under(kind);
-        if self.is_own(kind, &name)
+        if self.applies_here(kind, &name)
             && let Err(refusal) = self
                 .read(|image| plan::altered(image, &under, (kind, &name), &changes))
-                .and_then(|wanted| self.check_certificates(&name, &wanted))
+                .and_then(|wanted| self.check_here(&name, &wanted))
         {
             return Ok(Err(refusal));
         }
@@ -86,8 +87,8 @@ impl ClusterMetadata {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if self.is_own(kind, &name)
-            && let Err(refusal) = self.check_certificates(&name, &wanted)
+        if self.applies_here(kind, &name)
+            && let Err(refusal) = self.check_here(&name, &wanted)
         {
             return Ok(Err(refusal));
         }
@@ -98,9 +99,35 @@ impl ClusterMetadata {
         self.change_for_client(decide, validate_only).await
     }
 
-    /// Returns whether these are the configs of this broker alone.
-    fn is_own(&self, kind: ResourceType, name: &str) -> bool {
-        kind == ResourceType::Broker && name.parse() == Ok(self.node.id)
+    /// Returns whether these are the configs of this broker, or of all brokers.
+    fn applies_here(&self, kind: ResourceType, name: &str) -> bool {
+        kind == ResourceType::Broker && (name.is_empty() || name.parse() == Ok(self.node.id))
+    }
+
+    /// Checks new configs against the files and the environment of this machine.
+    fn check_here(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+        if !name.is_empty() {
+            self.check_certificates(name, wanted)?;
+        }
+        self.check_store_options(name, wanted)
+    }
+
+    /// Checks the changed options of the object store and of catalogs. Wrong ones would replace keys that work.
+    fn check_store_options(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+        let current = self.read(|image| image.configs(ResourceType::Broker, name).cloned().unwrap_or_default());
+        let keys = [
+            broker::OBJECT_STORE_OPTIONS,
+            broker::ICEBERG_CATALOG_CLIENT_OPTIONS,
+            broker::ICEBERG_REST_CATALOG_OPTIONS,
+        ];
+        let changed = keys.iter().filter_map(|key| wanted.get_key_value(key.name()));
+        let changed: Vec<_> = changed.filter(|(key, value)| current.get(*key) != Some(value)).collect();
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let values = self.node.values().with_dynamic(Source::DynamicBroker, changed).map_err(|error| error.to_string());
+        let checked = values.and_then(|values| remote_store::check(&values).and(tables::check_options(&values)));
+        checked.map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
     /// Checks the certificates and keys that new configs of this broker name for its listeners. They are files on this

@@ -114,7 +114,7 @@ async fn carry_out(files: &Files, partition: &Partition, epoch: LeaderEpoch, tas
 impl Simulation {
     fn new(seed: u64, forgets_the_state: bool) -> Simulation {
         let store = FaultyStore::over(Arc::new(InMemory::new()));
-        let objects = Store { objects: Arc::new(store.clone()), root: Default::default(), url: "faulty".into() };
+        let objects = Store::over(Arc::new(store.clone()), Default::default(), "faulty");
         let tiering = Tiering { local_bytes: Some(1), copy_lag_ms: Some(0), ..Tiering::default() };
         let config = LogConfig {
             segment_bytes: SEGMENT,

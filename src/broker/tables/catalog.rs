@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 
 use super::committer::open_table;
 use super::folder::{Folder, Result, TableError, metadata_name};
-use super::{BAD_FOLDER, BAD_TABLE, Tables, folder_name};
+use super::{BAD_FOLDER, BAD_TABLE, Tables, folder_name, options};
 use crate::broker::access::authorizer::Resource;
 use crate::common::ids::Uuid;
 use crate::common::principal::Principal;
-use crate::config::topic as key;
+use crate::config::{broker as broker_key, topic as key};
 use crate::iceberg::metadata::Partitioning;
 use crate::protocol::acl::Operation;
 use crate::registry::percent;
@@ -146,10 +146,12 @@ impl Tables {
             Ok(Some((version, mut metadata))) => {
                 // DuckDB compares its times with its own clock, which may be behind this one.
                 metadata.metadata_log.clear();
+                // They were checked when they were set.
+                let for_readers = options(&self.node.values(), broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS);
                 CatalogResponse::ok(json!({
                     "metadata-location": folder.url_of(&metadata_name(version)),
                     "metadata": serde_json::to_value(&metadata).unwrap_or_default(),
-                    "config": self.client_options.iter().cloned().collect::<BTreeMap<_, _>>(),
+                    "config": BTreeMap::from_iter(for_readers.unwrap_or_default()),
                 }))
             }
             Err(error) => failed(name, &error),

@@ -12,12 +12,10 @@
 //! Only "create if absent" is needed of a store: the broker that creates the next `v<number>.metadata.json` has committed. A
 //! `<commit>` is the number of that file, and a random number, because several brokers may try at the same time.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
+use object_store::{ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
 
 use crate::iceberg::IcebergError;
 use crate::iceberg::metadata::TableMetadata;
@@ -58,7 +56,7 @@ pub(super) type Result<T> = std::result::Result<T, TableError>;
 /// The folder; see the module.
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
-    objects: Arc<dyn ObjectStore>,
+    store: Store,
     root: Path,
     url: String,
 }
@@ -84,7 +82,7 @@ impl Folder {
     pub(super) fn of(store: &Store, cluster_id: &str, name: &str) -> Folder {
         let cluster = cluster_folder(cluster_id);
         Folder {
-            objects: store.objects.clone(),
+            store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
             url: format!("{}/{TABLES}/{cluster}/{name}", store.url.trim_end_matches('/')),
         }
@@ -93,7 +91,7 @@ impl Folder {
     /// Returns the names of all folders among the tables of a cluster.
     pub(super) async fn names(store: &Store, cluster_id: &str) -> Result<Vec<String>> {
         let folder = store.root.clone().join(TABLES).join(cluster_folder(cluster_id));
-        let found = store.objects.list_with_delimiter(Some(&folder)).await?;
+        let found = store.objects().list_with_delimiter(Some(&folder)).await?;
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
@@ -115,10 +113,10 @@ impl Folder {
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         let (path, bytes) = (self.path(name), Bytes::from(bytes));
         if bytes.len() <= PART {
-            self.objects.put(&path, bytes.into()).await?;
+            self.store.objects().put(&path, bytes.into()).await?;
             return Ok(());
         }
-        let mut upload = WriteMultipart::new_with_chunk_size(self.objects.put_multipart(&path).await?, PART);
+        let mut upload = WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART);
         let mut rest = bytes;
         while !rest.is_empty() {
             upload.wait_for_capacity(PARTS).await?;
@@ -131,7 +129,7 @@ impl Folder {
     /// Stores an object unless there is one with this name; returns whether it was stored.
     async fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         let payload = PutPayload::from(Bytes::copy_from_slice(bytes));
-        match self.objects.put_opts(&self.path(name), payload, PutMode::Create.into()).await {
+        match self.store.objects().put_opts(&self.path(name), payload, PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -141,14 +139,14 @@ impl Folder {
     /// Returns the content of an object; its name may be a URL.
     pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
         let own = name.strip_prefix(&self.url).map_or(name, |rest| rest.trim_start_matches('/'));
-        Ok(self.objects.get(&self.path(own)).await?.bytes().await?)
+        Ok(self.store.objects().get(&self.path(own)).await?.bytes().await?)
     }
 
     /// Deletes objects. What cannot be deleted costs only space, so errors are logged.
     pub(super) async fn delete(&self, names: Vec<String>) {
         for name in names {
             let own = name.strip_prefix(&self.url).map_or(name.as_str(), |rest| rest.trim_start_matches('/'));
-            match self.objects.delete(&self.path(own)).await {
+            match self.store.objects().delete(&self.path(own)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => tracing::warn!(table = self.url, name, %error, "could not delete a file of a table"),
             }
@@ -161,7 +159,7 @@ impl Folder {
         for part in ["data", "metadata"] {
             let folder = self.path(part);
             let from = folder.clone().join(prefix.as_str());
-            let found: Vec<_> = self.objects.list_with_offset(Some(&folder), &from).try_collect().await?;
+            let found: Vec<_> = self.store.objects().list_with_offset(Some(&folder), &from).try_collect().await?;
             let names = found.iter().filter_map(|object| object.location.filename());
             let own = names.filter(|name| name.starts_with(&prefix)).map(|name| format!("{part}/{name}"));
             self.delete(own.collect()).await;
@@ -176,7 +174,7 @@ impl Folder {
             name.parse::<u64>().ok()
         };
         let folder = self.path("metadata");
-        let found: Vec<_> = self.objects.list(Some(&folder)).try_collect().await?;
+        let found: Vec<_> = self.store.objects().list(Some(&folder)).try_collect().await?;
         let Some(newest) = found.iter().filter_map(|object| version(&object.location)).max() else { return Ok(None) };
         let bytes = self.get(&metadata_name(newest)).await?;
         Ok(Some((newest, TableMetadata::parse(&bytes)?)))

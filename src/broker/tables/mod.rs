@@ -37,23 +37,23 @@ use super::access::Access;
 use super::node::Node;
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
-use crate::client::Doors;
 use crate::client::network::Network;
 use crate::common::clock::Turn;
 use crate::common::ids::{NodeId, Timestamp, Uuid};
 use crate::common::metrics::samples::Samples;
 use crate::common::metrics::table::Metric;
-use crate::config::{Values, broker as broker_key, topic as key};
+use crate::config::value::Password;
+use crate::config::{Key, Values, broker as broker_key, topic as key};
 use crate::iceberg::metadata::Partitioning;
 use crate::metadata::image::TopicImage;
 use crate::metadata::{Image, ResourceType, plan};
-use crate::store::{self, Store, StoreError};
+use crate::store::{self, Options, Store};
 use committer::{TopicTables, open_table};
 use fill::Values as ValueColumns;
 use folder::{Folder, TableError};
-use outside::Outside;
 
 pub use catalog::CatalogResponse;
+pub(super) use outside::Outside;
 
 /// How often the broker looks for topics that have become tables, or that it leads now.
 const LOOK: Duration = Duration::from_secs(1);
@@ -74,9 +74,8 @@ pub struct Tables {
     others: Arc<OtherBrokers>,
     access: Arc<Access>,
     store: Option<Store>,
-    /// What the catalog sends to readers besides the tables.
-    client_options: Vec<(String, String)>,
-    outside: Option<Outside>,
+    /// The other catalog, if there is one. It is replaced when its options change.
+    outside: Mutex<Option<Arc<Outside>>>,
     network: OnceLock<Arc<Network>>,
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
@@ -97,26 +96,19 @@ struct Led {
     drops_bad: bool,
 }
 
-/// Where tables are.
-#[derive(Debug)]
-pub(super) struct Places {
-    store: Option<Store>,
-    outside: Option<Outside>,
+/// Checks the options for readers and for the other catalog.
+///
+/// # Errors
+/// A sentence with the config key.
+pub(super) fn check_options(values: &Values) -> Result<(), String> {
+    options(values, broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS)?;
+    outside::options(values).map(drop)
 }
 
-impl Places {
-    /// Opens the object store and the other catalog in a broker's properties.
-    ///
-    /// # Errors
-    /// A URL or an option is wrong.
-    pub(super) fn open(values: &Values, doors: &Doors) -> Result<Places, String> {
-        let store = values.get(broker_key::OBJECT_STORE_URL).map(|url| {
-            let options = values.get(broker_key::OBJECT_STORE_OPTIONS).unwrap_or_default();
-            Store::open(&url, &store::parse(&options)?)
-        });
-        let store = store.transpose().map_err(|error: StoreError| error.to_string())?;
-        Ok(Places { store, outside: Outside::of(values, doors.transport.clone(), doors.clock.clone())? })
-    }
+/// Returns the options in a config: `name=value`, separated by commas.
+fn options(values: &Values, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
+    let parsed = store::parse(&values.get(key).unwrap_or_default());
+    parsed.map(Options::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
 }
 
 /// Returns the name of a topic's folder. A topic that is created again has a table of its own.
@@ -129,18 +121,16 @@ impl Tables {
         partitions: &Arc<Partitions>,
         others: &Arc<OtherBrokers>,
         access: &Arc<Access>,
-        Places { store, outside }: Places,
+        store: Option<Store>,
+        outside: Option<Outside>,
     ) -> Arc<Tables> {
-        let options = partitions.node.properties.get(broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS).unwrap_or_default();
-        let options = options.split(',').filter_map(|pair| pair.trim().split_once('='));
         Arc::new(Tables {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
             others: others.clone(),
             access: access.clone(),
             store,
-            client_options: options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            outside,
+            outside: Mutex::new(outside.map(Arc::new)),
             network: OnceLock::new(),
             running: Mutex::default(),
             // Clients come first.

@@ -11,14 +11,14 @@
 //!
 //! The other catalog gets each commit after the table has it. If it does not answer, it gets them together later.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use super::Tables;
-use crate::common::clock::SharedClock;
-use crate::common::transport::SharedTransport;
+use crate::client::Doors;
 use crate::config::security::SecurityKeys;
 use crate::config::{Scope, Values, broker as key};
 use crate::iceberg::metadata::TableMetadata;
@@ -36,34 +36,28 @@ const LARGEST: usize = 64 << 20;
 
 /// Another catalog.
 #[derive(Debug)]
-pub(super) struct Outside {
+pub(in crate::broker) struct Outside {
     url: Url,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
-    transport: SharedTransport,
-    clock: SharedClock,
+    doors: Doors,
     /// The beginning of all paths, which the catalog names, once the namespace exists.
     prefix: OnceCell<String>,
 }
 
 impl Outside {
-    /// Returns the catalog in a broker's properties; `None` if there is none.
+    /// Returns the catalog in a broker's configs; `None` if there is none.
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub(super) fn of(
-        values: &Values,
-        transport: SharedTransport,
-        clock: SharedClock,
-    ) -> Result<Option<Outside>, String> {
+    pub(in crate::broker) fn of(values: &Values, doors: &Doors) -> Result<Option<Outside>, String> {
         let Some(text) = values.get(key::ICEBERG_REST_CATALOG_URL) else { return Ok(None) };
         let name = key::ICEBERG_REST_CATALOG_URL.name();
         let url = Url::parse(&text);
         let url = url.ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))?;
-        let options = values.get(key::ICEBERG_REST_CATALOG_OPTIONS).unwrap_or_default();
-        let options = parsed(&options)?;
+        let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
-        Ok(Some(Outside { url, options, tls, transport, clock, prefix: OnceCell::new() }))
+        Ok(Some(Outside { url, options, tls, doors: doors.clone(), prefix: OnceCell::new() }))
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -159,8 +153,8 @@ impl Outside {
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
         let content = Content { method, body, largest: LARGEST };
         let response = tokio::select! {
-            response = exchange(&self.transport, tls, url, &headers, content) => response?,
-            () = self.clock.sleep(PATIENCE) => {
+            response = exchange(&self.doors.transport, tls, url, &headers, content) => response?,
+            () = self.doors.clock.sleep(PATIENCE) => {
                 return Err(format!("{}:{}: no answer within {PATIENCE:?}", url.host, url.port));
             }
         };
@@ -188,30 +182,49 @@ fn tls(url: &Url, options: &[(String, String)]) -> Result<TlsClient, String> {
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
 
-/// Reads options: `name=value`, separated by commas.
-fn parsed(text: &str) -> Result<Vec<(String, String)>, String> {
-    let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let is_known = OPTIONS.contains(&name) || name.starts_with("ssl.");
-        if value.is_empty() || !is_known {
-            let key = key::ICEBERG_REST_CATALOG_OPTIONS.name();
-            return Err(format!("{key} has {name}: it must be name=value, with one of {}, ssl.*", OPTIONS.join(", ")));
+/// Returns the options of the other catalog.
+///
+/// # Errors
+/// A sentence with the config key.
+pub(super) fn options(values: &Values) -> Result<Vec<(String, String)>, String> {
+    let key = key::ICEBERG_REST_CATALOG_OPTIONS;
+    let options = super::options(values, key)?;
+    for (name, value) in &options {
+        if !OPTIONS.contains(&name.as_str()) && !name.starts_with("ssl.") {
+            return Err(format!(
+                "{}: the catalog has no option {name}: it has {}, ssl.*",
+                key.name(),
+                OPTIONS.join(", ")
+            ));
         }
-        Ok((name.to_owned(), value.to_owned()))
-    });
-    pairs.collect()
+        if value.is_empty() {
+            return Err(format!("{}: the option {name} is empty: give it a value, or leave it out", key.name()));
+        }
+    }
+    Ok(options)
 }
 
 impl Tables {
-    /// Sends a table to the other catalog, if there is one. Returns whether the copy there is as the table.
+    /// Sends a table to the other catalog, if there is one. Returns whether the copy there is up to date.
     pub(super) async fn send_outside(&self, name: &str, own: &TableMetadata) -> bool {
-        let Some(outside) = &self.outside else { return true };
-        match outside.send(name, own).await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(table = name, error, "could not send a commit to the other catalog: trying again later");
-                false
-            }
+        let sent = async {
+            let Some(outside) = self.outside()? else { return Ok(()) };
+            outside.send(name, own).await
+        };
+        let warn = |error: &String| {
+            tracing::warn!(table = name, error, "could not send a commit to the other catalog: trying again later");
+        };
+        sent.await.inspect_err(warn).is_ok()
+    }
+
+    /// Returns the other catalog with the current options, which change when a token expires.
+    fn outside(&self) -> Result<Option<Arc<Outside>>, String> {
+        let (values, mut outside) = (self.node.values(), self.outside.lock());
+        if let Some(known) = &*outside
+            && known.options != options(&values)?
+        {
+            *outside = Outside::of(&values, &known.doors)?.map(Arc::new);
         }
+        Ok(outside.clone())
     }
 }

@@ -144,7 +144,7 @@ impl Topic {
     /// Returns the store, which fails after some writes.
     fn store(&self, writes: i64, answer_is_lost: bool) -> Store {
         let objects = Mortal { inner: self.objects.clone(), writes: writes.into(), answer_is_lost };
-        Store { objects: Arc::new(objects), root: Path::from("w"), url: "memory:///w".to_owned() }
+        Store::over(Arc::new(objects), Path::from("w"), "memory:///w")
     }
 
     async fn open(&self, writes: i64, answer_is_lost: bool) -> Result<TopicTables> {

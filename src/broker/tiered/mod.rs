@@ -31,7 +31,7 @@ use crate::log::fs::SharedFs;
 use crate::metadata::{Image, ResourceType};
 use crate::protocol::ErrorCode;
 use crate::replica::{Partition, PartitionSpec};
-use crate::store::{self, Store};
+use crate::store::Store;
 use crate::tiered::{Files, Keeper, PartitionName, RemoteLog, RemoteState, StoreError};
 
 pub(super) use copying::start;
@@ -62,20 +62,6 @@ pub(super) struct OldSegments {
     copies: tokio::sync::Semaphore,
     /// The deleted topics whose objects may remain.
     deleted: deleting::DeletedTopics,
-    /// The options with which the store was opened.
-    options: Mutex<Option<String>>,
-}
-
-/// Opens the store for old segments, if topics may be tiered (`remote.log.storage.system.enable`).
-///
-/// # Errors
-/// A sentence with the config key.
-pub(super) fn open_store(values: &Values) -> Result<Option<Store>, String> {
-    let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
-    let Some(url) = url else { return Ok(None) };
-    let options = values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default();
-    let opened = store::parse(&options).and_then(|options| Store::open(&url, &options));
-    opened.map(Some).map_err(|error| format!("object.store.url: {error}"))
 }
 
 /// Checks that a broker without an object store has no tiered topics, whose old records it could not read.
@@ -128,28 +114,15 @@ impl OldSegments {
             new: Mutex::default(),
             copies: tokio::sync::Semaphore::new(count(values.get(key::REMOTE_LOG_MANAGER_COPIER_THREAD_POOL_SIZE))),
             deleted: deleting::DeletedTopics::read(fs, &dir),
-            options: Mutex::new(values.get(key::OBJECT_STORE_OPTIONS)),
             node,
             metadata,
             files,
         }
     }
 
-    /// Applies changed limits, and changed keys for the store.
+    /// Applies changed limits.
     pub(super) fn configure(&self, values: &Values) {
         self.traffic.configure(values);
-        let options = values.get(key::OBJECT_STORE_OPTIONS);
-        let mut known = self.options.lock();
-        if *known == options {
-            return;
-        }
-        match open_store(values) {
-            Ok(store) => {
-                store.into_iter().for_each(|store| self.files.reopen(store));
-                *known = options;
-            }
-            Err(error) => tracing::error!(error, "the object store keeps its earlier options"),
-        }
     }
 
     /// Returns the counters of what was transferred.

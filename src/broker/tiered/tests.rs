@@ -182,7 +182,7 @@ async fn open(
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        object_store: Some(Store { objects: Arc::new(store.clone()), root: Default::default(), url: url.into() }),
+        object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), url)),
     };
     let broker = Broker::open(options).await.unwrap();
     let endpoint = BrokerEndpoint { name: "PLAINTEXT".into(), host: "h".into(), port: 9092, security_protocol: 0 };

@@ -16,9 +16,9 @@ fn read_folder(bencher: Bencher, size: usize) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let store = Store::open(&dir.path().to_string_lossy(), &Default::default()).unwrap();
     let (path, buffers) = (Path::from("segment"), BufferPool::new(16 * LARGE));
-    runtime.block_on(store.objects.put(&path, PutPayload::from(vec![7; 2 * size]))).unwrap();
+    runtime.block_on(store.objects().put(&path, PutPayload::from(vec![7; 2 * size]))).unwrap();
     let range = size as u64 / 2..size as u64 * 3 / 2;
     bencher
         .counter(BytesCount::new(size))
-        .bench_local(|| runtime.block_on(store::read(&*store.objects, &path, range.clone(), &buffers)).unwrap());
+        .bench_local(|| runtime.block_on(store::read(&*store.objects(), &path, range.clone(), &buffers)).unwrap());
 }

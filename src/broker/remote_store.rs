@@ -1,0 +1,52 @@
+//! The one object store of a broker (`object.store.url`), for old segments and for tables.
+//!
+//! Keys expire, so `object.store.options` is a dynamic config. Its stored value applies after a restart too, when the
+//! broker's properties still have the expired keys.
+
+use crate::config::{Values, broker as key};
+use crate::store::{self, Options, Store, StoreError};
+
+/// Opens the store, if there is one. `values` are the `properties` with the dynamic configs applied on top.
+///
+/// # Errors
+/// A sentence with the config key.
+pub(super) fn open(properties: &Values, values: &Values) -> Result<Option<Store>, String> {
+    open_with(values).or_else(|error| {
+        // Only a running broker can take a request that corrects a dynamic config.
+        let store = open_with(properties)?;
+        tracing::error!(error, "the dynamic options of the object store are wrong: using those in the properties");
+        Ok(store)
+    })
+}
+
+/// Checks that the store can be opened with these configs. Sends no request.
+///
+/// # Errors
+/// A sentence with the config key.
+pub(super) fn check(values: &Values) -> Result<(), String> {
+    open_with(values).map(drop)
+}
+
+/// Applies changed options to the store.
+pub(super) fn configure(store: &Store, values: &Values) {
+    if let Err(error) = options(values).and_then(|options| store.set_options(&options)) {
+        tracing::error!(error = sentence(&error), "the object store keeps its earlier options");
+    }
+}
+
+fn open_with(values: &Values) -> Result<Option<Store>, String> {
+    let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(None) };
+    options(values).and_then(|options| Store::open(&url, &options)).map(Some).map_err(|error| sentence(&error))
+}
+
+fn options(values: &Values) -> Result<Options, StoreError> {
+    store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default())
+}
+
+/// Returns an error with the name of the config that causes it.
+fn sentence(error: &StoreError) -> String {
+    match error {
+        StoreError::Url(_) | StoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),
+        _ => format!("{}: {error}", key::OBJECT_STORE_OPTIONS.name()),
+    }
+}
