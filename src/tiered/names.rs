@@ -53,12 +53,23 @@ pub fn topic_of(folder: &str) -> Option<(&str, Uuid)> {
 
 /// Returns the leader epoch in the name of a segment; `None` for other objects.
 pub fn epoch_of(object: &str) -> Option<LeaderEpoch> {
+    segment_of(object).map(|(_, epoch)| epoch)
+}
+
+/// Returns the offset after the last record in the object of a segment; `None` for other objects. The segment in a state
+/// ends earlier if an unclean election lost its last records.
+pub fn end_of(object: &str) -> Option<Offset> {
+    segment_of(object)?.0.checked_add(1)
+}
+
+/// Parses the name of a segment: its last offset and its leader epoch.
+fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let name = object.rsplit('/').next()?;
     // The random id may contain the separator.
     let mut fields = name.splitn(4, '-');
     let (first, last, epoch, id) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
-    let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && last.parse::<Offset>().is_ok();
-    epoch.parse().ok().filter(|_| is_segment && id.len() == 22)
+    let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && id.len() == 22;
+    Some((last.parse().ok()?, epoch.parse().ok()?)).filter(|_| is_segment)
 }
 
 #[cfg(test)]

@@ -156,6 +156,14 @@ impl Tail {
         OffsetIndex::new(self.start, &self.offsets).floor(offset).into()
     }
 
+    /// Returns a position after all batches with offsets before `end`; `None` if that is the end of the batches.
+    pub fn position_after(&self, end: Offset) -> Option<u64> {
+        let index = OffsetIndex::new(self.start, &self.offsets);
+        // An entry has the last offset of its batch, so the first one that is left may still be needed.
+        let later = index.entries().skip_while(|entry| entry.offset < end - 1).nth(1);
+        later.map(|entry| entry.position.into())
+    }
+
     /// Returns an offset at or before the first record with this or a later timestamp.
     pub fn offset_before(&self, timestamp: Timestamp) -> Offset {
         TimeIndex::new(self.start, &self.times).floor(timestamp)
