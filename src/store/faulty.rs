@@ -14,6 +14,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
 };
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 /// What happens to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub(crate) enum Fate {
     AnswerLost,
     /// There is never an answer.
     Hangs,
+    /// It works after [`FaultyStore::release`].
+    Waits,
 }
 
 type Choose = dyn FnMut(&str, &Path) -> Fate + Send;
@@ -35,6 +38,8 @@ type Choose = dyn FnMut(&str, &Path) -> Fate + Send;
 pub(crate) struct FaultyStore {
     under: Arc<dyn ObjectStore>,
     choose: Arc<Mutex<Box<Choose>>>,
+    /// Closed when waiting requests may go on.
+    gate: Arc<Semaphore>,
 }
 
 impl fmt::Debug for FaultyStore {
@@ -56,7 +61,16 @@ fn lost() -> Error {
 impl FaultyStore {
     /// Wraps a store that works.
     pub(crate) fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
-        FaultyStore { under, choose: Arc::new(Mutex::new(Box::new(|_, _| Fate::Works))) }
+        FaultyStore {
+            under,
+            choose: Arc::new(Mutex::new(Box::new(|_, _| Fate::Works))),
+            gate: Arc::new(Semaphore::new(0)),
+        }
+    }
+
+    /// Lets the requests go on that wait, and all later ones.
+    pub(crate) fn release(&self) {
+        self.gate.close();
     }
 
     /// Sets what happens to each request from now on: by its name (put, upload, get, list, delete) and its path.
@@ -69,16 +83,20 @@ impl FaultyStore {
     }
 
     async fn request<T>(&self, what: &str, path: &Path, work: impl Future<Output = Result<T>>) -> Result<T> {
-        suffer(self.fate(what, path), work).await
+        self.clone().suffer(self.fate(what, path), work).await
     }
-}
 
-async fn suffer<T>(fate: Fate, work: impl Future<Output = Result<T>>) -> Result<T> {
-    match fate {
-        Fate::Works => work.await,
-        Fate::Refused => Err(lost()),
-        Fate::AnswerLost => work.await.and(Err(lost())),
-        Fate::Hangs => pending().await,
+    async fn suffer<T>(self, fate: Fate, work: impl Future<Output = Result<T>>) -> Result<T> {
+        match fate {
+            Fate::Works => work.await,
+            Fate::Refused => Err(lost()),
+            Fate::AnswerLost => work.await.and(Err(lost())),
+            Fate::Hangs => pending().await,
+            Fate::Waits => {
+                let _closed = self.gate.acquire().await;
+                work.await
+            }
+        }
     }
 }
 
@@ -151,11 +169,8 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        match self.fate("list", prefix.unwrap_or(&Path::default())) {
-            Fate::Works => self.under.list(prefix),
-            Fate::Hangs => futures_util::stream::pending().boxed(),
-            Fate::Refused | Fate::AnswerLost => futures_util::stream::iter([Err(lost())]).boxed(),
-        }
+        let (fate, objects) = (self.fate("list", prefix.unwrap_or(&Path::default())), self.under.list(prefix));
+        futures_util::stream::once(self.clone().suffer(fate, async { Ok(objects) })).try_flatten().boxed()
     }
 
     fn list_with_delimiter<'a, 'b, 'c>(&'a self, prefix: Option<&'b Path>) -> BoxFuture<'c, Result<ListResult>>
@@ -195,7 +210,7 @@ impl MultipartUpload for FaultyUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         let fate = self.store.fate("upload", &self.path);
         let part = self.upload.put_part(data);
-        Box::pin(suffer(fate, part))
+        Box::pin(self.store.clone().suffer(fate, part))
     }
 
     fn complete<'a, 'c>(&'a mut self) -> BoxFuture<'c, Result<PutResult>>
@@ -204,7 +219,7 @@ impl MultipartUpload for FaultyUpload {
         Self: 'c,
     {
         let fate = self.store.fate("upload", &self.path);
-        Box::pin(async move { suffer(fate, self.upload.complete()).await })
+        Box::pin(async move { self.store.clone().suffer(fate, self.upload.complete()).await })
     }
 
     fn abort<'a, 'c>(&'a mut self) -> BoxFuture<'c, Result<()>>

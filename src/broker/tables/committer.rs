@@ -9,9 +9,8 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::DataType;
-use tokio::runtime::Handle;
 
-use super::fill::{Columns, Files, Filled, Filling, Values};
+use super::fill::{Columns, Files, Filled, Filling, Values, WaitingTask};
 use super::folder::{Folder, Result, TableError};
 use super::source::{Reached, Readable};
 use super::table::{Change, Table, commit_name};
@@ -118,8 +117,8 @@ impl TopicTables {
         });
         let epochs: BTreeMap<_, _> =
             waiting.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
-        let filling =
-            Filling { values, table: files(&self.table), bad, runtime: Handle::current(), shutdown: shutdown.clone() };
+        let (task, _waiting) = WaitingTask::current();
+        let filling = Filling { values, table: files(&self.table), bad, task };
         let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
         let Filled { table: files, bad: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();

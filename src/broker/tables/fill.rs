@@ -13,6 +13,7 @@ use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray};
 use arrow_schema::{ArrowError, DataType, Schema as ArrowSchema};
 use arrow_select::filter::{filter, filter_record_batch};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::folder::{Folder, Result, TableError};
 use super::source::Readable;
@@ -21,7 +22,6 @@ use crate::arrow::scan::{Position, Scan, ScanOptions};
 use crate::arrow::schema::{Binary, Column, Inferred, OnError, Shape};
 use crate::arrow::schema_values::catalog::ValueSchemas;
 use crate::common::ids::Offset;
-use crate::common::shutdown::Shutdown;
 use crate::iceberg::data::{DataWriter, Written};
 use crate::iceberg::fields::FieldColumns;
 use crate::iceberg::manifest::DataFile;
@@ -55,6 +55,30 @@ pub(super) struct Columns {
     pub(super) fields: FieldColumns,
 }
 
+/// The task that waits for the thread. It ends when the broker stops or is killed, and the thread must then end too.
+pub(super) struct WaitingTask {
+    runtime: Handle,
+    alive: watch::Sender<()>,
+}
+
+impl WaitingTask {
+    /// Returns the current task, and a guard that it keeps while it waits.
+    pub(super) fn current() -> (WaitingTask, watch::Receiver<()>) {
+        let (alive, guard) = watch::channel(());
+        (WaitingTask { runtime: Handle::current(), alive }, guard)
+    }
+
+    /// Blocks until a request to the store has ended, or the task.
+    fn run(&self, request: impl Future<Output = Result<()>>) -> Result<()> {
+        self.runtime.block_on(async {
+            tokio::select! {
+                result = request => result,
+                () = self.alive.closed() => Err(TableError::Stopping),
+            }
+        })
+    }
+}
+
 /// A field of the values: its name, its type and its column.
 type OfField<'a> = (&'a str, DataType, ArrayRef);
 
@@ -81,7 +105,7 @@ impl Files {
     }
 
     /// Writes rows. Columns are given by their ids, or by the names of fields of the value, with their types.
-    fn write(&mut self, known: Vec<(i32, ArrayRef)>, fields: Vec<OfField<'_>>, runtime: &Handle) -> Result<()> {
+    fn write(&mut self, known: Vec<(i32, ArrayRef)>, fields: Vec<OfField<'_>>, task: &WaitingTask) -> Result<()> {
         let rows = known.iter().map(|(_, column)| column.len()).next().unwrap_or_default();
         let before = self.columns.ids;
         let Columns { schema, ids, fields: by_name } = &mut self.columns;
@@ -93,26 +117,26 @@ impl Files {
         *ids = next.last;
         if *ids != before || kinds != *schema {
             // The files so far have the columns so far.
-            self.finish(runtime)?;
+            self.finish(task)?;
         }
         let (schema, by) = (&self.columns.schema, self.by);
         let writer = self.writer.get_or_insert_with(|| DataWriter::new(schema.clone(), by, FULL));
         writer.write(&found, rows)?;
         let done = writer.take_done();
-        self.upload(done, runtime)
+        self.upload(done, task)
     }
 
     /// Completes all files.
-    fn finish(&mut self, runtime: &Handle) -> Result<()> {
+    fn finish(&mut self, task: &WaitingTask) -> Result<()> {
         let done = self.writer.take().map(DataWriter::finish).transpose()?;
-        self.upload(done.unwrap_or_default(), runtime)
+        self.upload(done.unwrap_or_default(), task)
     }
 
-    fn upload(&mut self, files: Vec<Written>, runtime: &Handle) -> Result<()> {
+    fn upload(&mut self, files: Vec<Written>, task: &WaitingTask) -> Result<()> {
         for Written { bytes, mut file } in files {
             let name = format!("data/{}-{}.parquet", self.name, self.files.len());
             file.path = self.folder.url_of(&name);
-            runtime.block_on(self.folder.put(&name, bytes))?;
+            task.run(self.folder.put(&name, bytes))?;
             self.files.push(file);
         }
         Ok(())
@@ -129,8 +153,7 @@ pub(super) struct Filling {
     /// The table of the topic, and that of the records that cannot be read, with the next offset of each partition.
     pub(super) table: Files,
     pub(super) bad: Option<(Files, BTreeMap<i32, Offset>)>,
-    pub(super) runtime: Handle,
-    pub(super) shutdown: Shutdown,
+    pub(super) task: WaitingTask,
 }
 
 /// The files of a commit.
@@ -158,10 +181,10 @@ impl Filling {
             offsets.insert(partition.range.partition, next);
             is_full = !last;
         }
-        self.table.finish(&self.runtime)?;
+        self.table.finish(&self.task)?;
         let mut bad = self.bad.map(|(files, _)| files);
         if let Some(bad) = &mut bad {
-            bad.finish(&self.runtime)?;
+            bad.finish(&self.task)?;
         }
         Ok(Filled { table: self.table, bad, offsets, is_full })
     }
@@ -197,7 +220,7 @@ impl Filling {
             let mut reader = if sample.is_some() { scan.reader_of_all() } else { scan.reader() };
             let mut must_infer = attempts == 0 && shape.json.as_ref().is_some_and(|json| json.fields().is_empty());
             loop {
-                if self.shutdown.has_begun() {
+                if self.task.alive.is_closed() {
                     return Err(TableError::Stopping);
                 }
                 let next = if must_infer { Err(ScanError::Outgrown) } else { reader.next_batch() };
@@ -273,7 +296,7 @@ impl Filling {
                 _ => known.extend(self.table.own(name).map(|id| (id, array.clone()))),
             }
         }
-        self.table.write(known, fields, &self.runtime)
+        self.table.write(known, fields, &self.task)
     }
 
     /// Writes the records of a scan to the table of records that cannot be read. Returns the offset after them.
@@ -323,7 +346,7 @@ impl Filling {
         if is_new.true_count() == 0 {
             return Ok(());
         }
-        files.write(known, fields, &self.runtime)
+        files.write(known, fields, &self.task)
     }
 }
 

@@ -119,7 +119,11 @@ impl Folder {
         let mut upload = WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART);
         let mut rest = bytes;
         while !rest.is_empty() {
-            upload.wait_for_capacity(PARTS).await?;
+            if let Err(error) = upload.wait_for_capacity(PARTS).await {
+                // Parts of an unfinished upload are invisible, but are paid for.
+                let _ = upload.abort().await;
+                return Err(error.into());
+            }
             upload.put(rest.split_to(rest.len().min(PART)));
         }
         upload.finish().await?;

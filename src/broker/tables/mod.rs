@@ -216,7 +216,12 @@ impl Tables {
             let led = self.partitions.metadata.read(|image| self.led_in(image, image.topic_by_id(id)?));
             let Some(led) = led else { break };
             let began = self.node.clock.now();
-            let next = match self.advance(&led, &mut table).await {
+            let advanced = tokio::select! {
+                advanced = self.advance(&led, &mut table) => advanced,
+                // The store may not respond for minutes. The next committer deletes what this one leaves.
+                () = self.node.shutdown.begun() => return,
+            };
+            let next = match advanced {
                 Ok(true) => continue,
                 Ok(false) => {
                     self.note_current(&name, id, began);
