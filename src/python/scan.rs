@@ -233,6 +233,8 @@ fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSour
             Ok(source) => return Ok(Arc::new(source)),
             // Some records are only in the object store.
             Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
+            // A leader may still wait for the object store. Requests are repeated until it has read it.
+            Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
             Err(code) => return Err(errors::coded(code, format!("topic {topic}: {}", code.message()))),
         }
     }

@@ -21,7 +21,8 @@
 //!   epochs      FENCED_LEADER_EPOCH / UNKNOWN_LEADER_EPOCH if the client's epoch is behind / ahead of the leader's
 //!   diverging   a client that sends the epoch of its last record gets the end offset of that epoch if it must truncate
 //!   tiered      records that only the object store has are read there, for all partitions at the same time; a consumer that
-//!               the store is too slow for gets none, and asks again. A follower gets OFFSET_MOVED_TO_TIERED_STORAGE
+//!               the store is too slow for gets none, and asks again. Records of other partitions wait for them only a
+//!               moment. A follower gets OFFSET_MOVED_TO_TIERED_STORAGE
 //!   range       OFFSET_OUT_OF_RANGE below the log start offset and above the log end offset
 //!   leaders     NOT_LEADER_OR_FOLLOWER if another broker leads, from version 16 on with its id and address
 //!   permissions a consumer needs Read on each topic, and a follower ClusterAction: TOPIC_AUTHORIZATION_FAILED for each
@@ -29,10 +30,10 @@
 //!   quotas      a consumer whose `consumer_byte_rate` does not allow the records gets a response without partitions, and
 //!               must pause. The records then count when they are sent. Its session stays, but a new one is not opened
 
+mod remote;
+
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures_util::future::join_all;
 
 use super::{Context, Outcome, fetch_replica};
 use crate::broker::access::authorizer::Resource;
@@ -142,13 +143,16 @@ pub(super) async fn handle(
         read_committed: request.isolation_level == 1,
         near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
+        skips_remote: false,
     };
     let read = pass.read_all(&step.targets, &found);
     let mut fetch = Fetch { pass, step: &step, found, waiter: Waiter::new(), read };
     if !step.targets.is_empty() {
         long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
     }
-    read_remote(&mut fetch).await;
+    if !fetch.read.remote.is_empty() {
+        remote::read(&mut fetch).await;
+    }
     if let Some(quota) = quota.filter(|_| fetch.read.bytes > 0)
         && let Err(pause) = context.allow_bytes(&quota, fetch.read.bytes)
     {
@@ -161,34 +165,6 @@ pub(super) async fn handle(
         count(&fetch);
     }
     Outcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
-}
-
-/// Reads the records that only the object store has.
-async fn read_remote(fetch: &mut Fetch<'_>) {
-    let remote = std::mem::take(&mut fetch.read.remote);
-    let old_segments = fetch.pass.partitions.old_segments.as_ref();
-    let found = remote.iter().map(|(index, wanted)| async {
-        match (&fetch.found[*index], old_segments) {
-            (Ok(partition), Some(old_segments)) => old_segments.fetch(partition, *wanted).await,
-            // Other brokers of the cluster have an object store.
-            (Ok(_), None) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
-            (Err(code), _) => Err(*code),
-        }
-    });
-    let found = join_all(found).await;
-    for ((index, wanted), found) in remote.into_iter().zip(found) {
-        let data = &mut fetch.read.partitions[index];
-        // The pass counted it as if it filled its limit.
-        fetch.read.bytes -= wanted.max_bytes;
-        match found {
-            Ok(found) => {
-                fetch.read.bytes += found.records.len();
-                data.aborted_transactions = wanted.read_committed.then(|| aborted(&found.aborted));
-                data.records = Some(Records(found.records));
-            }
-            Err(code) => *data = refuse(&fetch.step.targets[index], code),
-        }
-    }
 }
 
 /// The errors of a fetch while another broker becomes the leader. They do not count as failures.
@@ -272,6 +248,8 @@ struct Pass<'a> {
     limit: usize,
     read_committed: bool,
     now: Duration,
+    /// Whether the records in the object store are requested already.
+    skips_remote: bool,
 }
 
 /// The result of one pass over all partitions.
@@ -365,7 +343,8 @@ impl Pass<'_> {
         };
         let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
         let has_room = from.min_one || from.max_bytes > 0;
-        if fetched.as_ref().is_ok_and(|fetched| fetched.is_remote) && elsewhere.is_none() && has_room {
+        let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
+        if is_remote && elsewhere.is_none() && has_room && !self.skips_remote {
             read.due = true;
             // Later partitions get what may be left.
             read.bytes += from.max_bytes;

@@ -40,10 +40,7 @@ impl Partitions {
         if let Some(partition) = self.replicas.get(topic, index) {
             let is_current = |image: &Image| image.topic(topic).is_none_or(|known| known.id == partition.topic_id());
             if self.metadata.read(is_current) {
-                if let Some(old_segments) = &self.old_segments {
-                    old_segments.fill(&partition).await?;
-                }
-                return Ok(partition);
+                return self.filled(partition).await;
             }
             // This partition belongs to a deleted topic with the same name, and is about to be removed.
             self.metadata.published().await;
@@ -61,7 +58,7 @@ impl Partitions {
                 if let Some(spec) = self.metadata.read(|image| self.spec(image, topic, index)) {
                     partition.apply(&spec, self.node.clock.monotonic());
                 }
-                Ok(partition)
+                self.filled(partition).await
             }
             failed => {
                 let error = failed.and_then(Result::err).map_or("the broker is stopping".to_owned(), |e| e.to_string());
@@ -71,18 +68,22 @@ impl Partitions {
         }
     }
 
-    /// Returns how the log of a tiered partition begins if this broker leads it and lacks its folder. A partition that never
-    /// had another leader epoch is new, and does not wait for the object store.
+    /// Returns a partition after its log has continued behind the object store, if only the store has records.
+    async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
+        if let Some(old_segments) = &self.old_segments {
+            old_segments.fill(&partition).await?;
+        }
+        Ok(partition)
+    }
+
+    /// Returns how the log of a tiered partition begins if this broker leads it and lacks its folder.
     async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<LogStart>, ErrorCode> {
-        let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id && spec.leader_epoch > 0;
+        let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id;
         let Some(old_segments) = self.old_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
         else {
             return Ok(None);
         };
-        old_segments.start_of(spec).await.map_err(|error| {
-            tracing::error!(partition = %spec.id, %error, "a partition has no folder, and the object store cannot be read");
-            ErrorCode::KAFKA_STORAGE_ERROR
-        })
+        old_segments.start_of(spec).await
     }
 
     /// Does the same as [`Partitions::find`] by topic id; fails with UNKNOWN_TOPIC_ID if there is no such topic.
@@ -94,12 +95,7 @@ impl Partitions {
         });
         match found {
             None => Err(ErrorCode::UNKNOWN_TOPIC_ID),
-            Some(Ok(partition)) => {
-                if let Some(old_segments) = &self.old_segments {
-                    old_segments.fill(&partition).await?;
-                }
-                Ok(partition)
-            }
+            Some(Ok(partition)) => self.filled(partition).await,
             Some(Err(name)) => self.find(&name, index).await,
         }
     }

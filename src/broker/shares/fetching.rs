@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::led::{Haul, LedShare};
 use super::{SharePartitions, sessions};
+use crate::broker::tiered::WAIT_WITH_OTHERS;
 use crate::common::ids::Uuid;
 use crate::coordinator::share::ShareKey;
 use crate::coordinator::share::partition::MemberId;
@@ -99,6 +100,8 @@ impl SharePartitions {
     async fn look(self: &Arc<Self>, fetch: &ShareFetch<'_>, min_bytes: usize) -> (Vec<Delivery>, Vec<Arc<LedShare>>) {
         let (mut deliveries, mut led) = (Vec::new(), Vec::with_capacity(fetch.partitions.len()));
         let (mut records, mut bytes) = (fetch.wanted.records, fetch.max_bytes);
+        let clock = &self.node.socket_clock;
+        let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
         for partition in fetch.partitions {
             let key = ShareKey { group_id: fetch.group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
             let share = match self.led(&key).await {
@@ -111,7 +114,12 @@ impl SharePartitions {
             if records > 0 && bytes > 0 {
                 let wanted = Wanted { records, ..fetch.wanted };
                 let old = match &self.partitions.old_segments {
-                    Some(old_segments) => share.read_old(old_segments, bytes).await,
+                    Some(old_segments) => tokio::select! {
+                        biased;
+                        old = share.read_old(old_segments, bytes) => old,
+                        // A slow store must not hold up the other partitions.
+                        () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
+                    },
                     None => Ok(None),
                 };
                 match old.and_then(|old| share.acquire(&fetch.member, wanted, (min_bytes, bytes), old)) {

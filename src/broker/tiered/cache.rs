@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
+use super::loading::{self, Loading};
 use super::traffic::{Direction, Traffic};
 use crate::common::ids::Offset;
 use crate::common::shutdown::Shutdown;
@@ -45,8 +45,6 @@ const AHEAD: u64 = 3;
 const READS_BEFORE: Offset = 8;
 /// The names of its files begin with this.
 const PREFIX: &str = "object-store-cache.";
-
-type Loading<T> = Shared<BoxFuture<'static, Result<T, Arc<StoreError>>>>;
 
 /// The cache.
 #[derive(Clone)]
@@ -135,25 +133,17 @@ impl SegmentCache {
             chunk.used = now;
             return chunk.loading.clone();
         }
-        let (sender, receiver) = oneshot::channel();
-        let (shared, bytes) = (self.shared.clone(), range.end - range.start);
-        let of_task = key.clone();
-        self.shared.shutdown.spawn(async move {
-            let loaded = tokio::select! {
-                loaded = shared.fetch(&of_task.0, range) => loaded.map_err(Arc::new),
-                () = shared.shutdown.begun() => return,
-            };
+        let (shared, bytes, of_task) = (self.shared.clone(), range.end - range.start, key.clone());
+        let loading = loading::spawn(&self.shared.shutdown, async move {
+            let loaded = shared.fetch(&of_task.0, range).await;
             if loaded.is_err() {
                 let mut kept = shared.kept.lock();
                 if let Some(chunk) = kept.chunks.remove(&of_task) {
                     kept.bytes -= chunk.bytes;
                 }
             }
-            // Its readers may be gone.
-            let _ = sender.send(loaded);
+            loaded
         });
-        let stopped = || Arc::new(StoreError::from(io::Error::other("the broker is stopping")));
-        let loading = async move { receiver.await.unwrap_or_else(|_| Err(stopped())) }.boxed().shared();
         kept.chunks.insert(key, Chunk { loading: loading.clone(), bytes, used: now });
         kept.bytes += bytes;
         kept.make_room(self.shared.limit);
@@ -202,7 +192,7 @@ impl Inner {
     async fn fetch(self: &Arc<Self>, object: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         let (read, shared) = (self.request(object, range).await?, self.clone());
         let mapped = self.shutdown.blocking(move || shared.map(&read)).await;
-        Ok(mapped.unwrap_or_else(|| Err(io::Error::other("the broker is stopping")))?)
+        Ok(mapped.unwrap_or_else(|| Err(loading::stopping()))?)
     }
 
     /// Writes bytes to a file without a name, and maps it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Direction, OldSegments};
+use super::{Direction, OldSegments, key_of};
 use crate::broker::partitions::Partitions;
 use crate::common::clock::Turn;
 use crate::common::ids::{Offset, Timestamp};
@@ -125,11 +125,10 @@ impl OldSegments {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
         }
-        let key = (partition.topic_id(), partition.id().partition);
         let keeper = {
             let mut keepers = self.keepers.lock();
             let new = || Arc::new(tokio::sync::Mutex::new(self.new_keeper(partition)));
-            keepers.entry(key).or_insert_with(new).clone()
+            keepers.entry(key_of(partition)).or_insert_with(new).clone()
         };
         // The last round is not done yet.
         let Ok(mut keeper) = keeper.try_lock() else { return };
@@ -158,14 +157,13 @@ impl OldSegments {
     }
 
     fn new_keeper(&self, partition: &Partition) -> Keeper {
-        Keeper::new(self.name(partition.id(), partition.topic_id()), partition.leader_epoch())
+        Keeper::new(self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch())
     }
 
     /// Applies what is now certain to the log, and to readers.
     fn apply(&self, partition: &Partition, keeper: &Keeper, is_tiered: bool) {
         let Some(state) = keeper.state() else { return };
-        let key = (partition.topic_id(), partition.id().partition);
-        self.states.lock().insert(key, Arc::new(state.clone()));
+        self.states.set(partition, state.clone());
         if is_tiered {
             apply_to_log(partition, keeper);
         }
@@ -176,7 +174,7 @@ impl OldSegments {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
         let enough = |state: &crate::tiered::RemoteState| state.end().is_some_and(|end| end >= needed);
-        match self.state(partition.id(), partition.topic_id(), enough).await {
+        match self.states.get(partition, enough).await {
             Ok(state) => partition.with_log(|log| log.set_copied_to(state.end().unwrap_or(0))),
             Err(error) => {
                 tracing::warn!(partition = %partition.id(), %error, "could not read from the object store what is copied");
@@ -203,7 +201,7 @@ impl OldSegments {
 
     async fn carry_out(&self, partition: &Arc<Partition>, task: &Task, turn: &Mutex<Option<Turn>>) -> Outcome {
         let id = partition.id();
-        let name = self.name(id, partition.topic_id());
+        let name = self.states.name(id, partition.topic_id());
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             tracing::warn!(partition = %id, %error, "could not {what} in the object store yet");
             Outcome::Failed(None)
@@ -211,7 +209,7 @@ impl OldSegments {
         // The semaphore is never closed.
         let _permit = self.copies.acquire().await;
         match task {
-            Task::Load => match self.load(&name).await {
+            Task::Load => match self.states.newest(&name).await {
                 Ok(found) => Outcome::Loaded(found),
                 Err(error) => failed("read the state of a partition", &error),
             },
@@ -257,7 +255,7 @@ impl OldSegments {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
         };
-        let (name, epoch) = (self.name(partition.id(), partition.topic_id()), partition.leader_epoch());
+        let (name, epoch) = (self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch());
         let reading = self.node.shutdown.blocking(move || {
             let closed = job.read().map_err(|error| error.to_string())?;
             let object = name.segment(closed.start, closed.end, epoch);

@@ -54,7 +54,8 @@ impl OldSegments {
         let name = PartitionName { cluster_id, topic: topic.to_owned(), topic_id, partition: 0 };
         self.deleted.change(|folders| _ = folders.insert(name.topic_folder()));
         self.keepers.lock().retain(|(id, _), _| *id != topic_id);
-        self.states.lock().retain(|(id, _), _| *id != topic_id);
+        self.states.remove(topic_id);
+        self.starts.lock().remove(topic_id);
     }
 
     /// Deletes the objects of deleted topics.

@@ -14,6 +14,10 @@ use crate::record::batches;
 use crate::replica::Partition;
 use crate::tiered::{RemoteLog, RemoteState, StoreError};
 
+/// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
+/// folder. A read that takes longer goes on, and the next request gets its result.
+pub(in crate::broker) const WAIT_WITH_OTHERS: Duration = Duration::from_millis(25);
+
 /// Records from the store.
 #[derive(Debug, Clone, Default)]
 pub(in crate::broker) struct RemoteRecords {
@@ -48,12 +52,10 @@ impl OldSegments {
         if self.traffic.free_at(Direction::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
-        let patience = self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS);
-        let patience = Duration::from_millis(u64::try_from(patience).unwrap_or(0));
         let read = tokio::select! {
             biased;
             read = self.read(partition, wanted) => read,
-            () = self.node.socket_clock.sleep(patience) => return Ok(RemoteRecords::default()),
+            () = self.node.socket_clock.sleep(self.fetch_wait()) => return Ok(RemoteRecords::default()),
         };
         match read {
             Ok(Some(found)) => {
@@ -69,13 +71,18 @@ impl OldSegments {
         }
     }
 
+    /// Returns how long a client's request waits for the store (`remote.fetch.max.wait.ms`).
+    pub(super) fn fetch_wait(&self) -> Duration {
+        Duration::from_millis(u64::try_from(self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS)).unwrap_or(0))
+    }
+
     async fn read(&self, partition: &Partition, wanted: Wanted) -> Result<Option<RemoteRecords>, StoreError> {
         let has = |state: &RemoteState| state.end().is_some_and(|end| end > wanted.offset);
-        let state = self.state(partition.id(), partition.topic_id(), has).await?;
+        let state = self.states.get(partition, has).await?;
         match self.read_in(&state, partition, wanted).await {
             // Retention may have deleted the segment since this replica read the state.
             Err(error) if error.is_missing() => {
-                let state = self.state(partition.id(), partition.topic_id(), |_| false).await?;
+                let state = self.states.get(partition, |_| false).await?;
                 self.read_in(&state, partition, wanted).await
             }
             read => read,
@@ -117,7 +124,7 @@ impl OldSegments {
     ) -> Result<T, ErrorCode> {
         let patience = self.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS);
         let found = async {
-            let state = self.state(partition.id(), partition.topic_id(), |_| true).await?;
+            let state = self.states.get(partition, |_| true).await?;
             look(RemoteLog { state: &state, reader: &self.cache }).await
         };
         tokio::select! {

@@ -1,7 +1,10 @@
 //! A broker with disks in memory, and a store that fails on purpose.
 
+mod slow;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -16,6 +19,7 @@ use crate::common::clock::{Clock, ManualClock, SystemClock};
 use crate::common::metrics::Metrics;
 use crate::common::transport::Tcp;
 use crate::config::Values;
+use crate::log::fs::FileSystem;
 use crate::log::fs::memory::MemoryFs;
 use crate::metadata::records::BrokerEndpoint;
 use crate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -67,13 +71,17 @@ impl World {
             ("local.retention.bytes", "1"),
             ("index.interval.bytes", "1"),
         ];
-        let configs =
-            configs.map(|(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) });
+        self.create_with(topic, &configs).await;
+    }
+
+    async fn create_with(&self, topic: &str, configs: &[(&str, &str)]) {
+        let config =
+            |&(name, value): &(&str, &str)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) };
         let topic = CreatableTopic {
             name: topic.into(),
             num_partitions: 1,
             replication_factor: 1,
-            configs: configs.to_vec(),
+            configs: configs.iter().map(config).collect(),
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
@@ -91,14 +99,18 @@ impl World {
 
     /// Appends records of 300 KB, so that every fourth closes a segment.
     async fn produce(&mut self, count: usize) {
-        let partition = self.broker().open_partition("flights", 0).await.unwrap();
         for _ in 0..count {
-            let mut builder = BatchBuilder::new(BatchOptions::default());
-            builder.append(NOW + self.next, None, Some(&vec![b'x'; 300_000]), std::iter::empty());
-            let appended = partition.append(builder.build().unwrap(), self.clock.now()).unwrap();
-            assert_eq!(appended.first_offset, self.next);
+            assert_eq!(self.append("flights", NOW + self.next).await, self.next);
             self.next += 1;
         }
+    }
+
+    /// Appends one such record, and returns its offset.
+    async fn append(&self, topic: &str, timestamp: i64) -> i64 {
+        let partition = self.broker().open_partition(topic, 0).await.unwrap();
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(timestamp, None, Some(&vec![b'x'; 300_000]), std::iter::empty());
+        partition.append(builder.build().unwrap(), self.clock.now()).unwrap().first_offset
     }
 
     /// Lets the broker copy, and delete what is copied.
@@ -248,6 +260,28 @@ async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
     world.work().await;
     assert!(world.local_start().await >= 21);
     assert_eq!(world.read(0).await.len(), 24);
+}
+
+#[tokio::test]
+async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
+    for keeps_folder in [false, true] {
+        let mut world = World::new().await;
+        world.produce(8).await;
+        world.work().await;
+        world.broker.take().unwrap().stop(false).await.unwrap();
+        let folder = Path::new("/data/flights-0");
+        for entry in world.fs.list(folder).unwrap().iter().filter(|entry| entry.name != "partition.metadata") {
+            world.fs.remove_file(&folder.join(&entry.name)).unwrap();
+        }
+        if !keeps_folder {
+            world.fs.remove_dir_all(folder).unwrap();
+        }
+        world.broker = Some(open(&world.fs, &world.clock, &world.store, &[]).await);
+        // The last two records were in the open segment.
+        world.next = 6;
+        world.produce(1).await;
+        assert_eq!(world.read(0).await, (0..7).collect::<Vec<_>>(), "keeps its folder: {keeps_folder}");
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,137 @@
+//! Lets a log without records continue behind those in the store.
+//!
+//! A leader without records may have lost its disk, or belong to a restored topic. It must not begin again at offset 0, so
+//! it serves no request until it has read the store once in its leader epoch. A request may be for other partitions too,
+//! so it waits for `remote.fetch.max.wait.ms` at most. Then this partition has an error that clients retry.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::loading::{self, Loading};
+use super::{Key, OldSegments};
+use crate::common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use crate::log::LogStart;
+use crate::protocol::ErrorCode;
+use crate::replica::{Partition, PartitionSpec};
+use crate::tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
+
+/// How the logs of leaders without records begin. A start is `None` if the store has no records either.
+#[derive(Default)]
+pub(super) struct Starts {
+    /// The starts that were read, each for one leader epoch.
+    found: HashMap<Key, (LeaderEpoch, Option<LogStart>)>,
+    /// The reads in progress, each with the time until which requests wait for it.
+    pending: HashMap<(Key, LeaderEpoch), (Duration, Loading<Option<LogStart>>)>,
+}
+
+impl Starts {
+    /// Forgets the partitions of a deleted topic.
+    pub(super) fn remove(&mut self, topic_id: Uuid) {
+        self.found.retain(|(id, _), _| *id != topic_id);
+    }
+}
+
+impl OldSegments {
+    /// Returns how the log of a leader begins if its folder is missing; `None` if the store has no records of it.
+    ///
+    /// # Errors
+    /// KAFKA_STORAGE_ERROR if the store is slow, or cannot be read.
+    pub(in crate::broker) async fn start_of(
+        self: &Arc<Self>,
+        spec: &PartitionSpec,
+    ) -> Result<Option<LogStart>, ErrorCode> {
+        if self.is_new(spec.topic_id, spec.leader_epoch) {
+            return Ok(None);
+        }
+        self.start(&spec.id, spec.topic_id, spec.leader_epoch).await
+    }
+
+    /// Lets the open log of a leader continue behind the store, if only the store has records.
+    ///
+    /// # Errors
+    /// KAFKA_STORAGE_ERROR if the store is slow, or if the store or the disk cannot be read.
+    pub(in crate::broker) async fn fill(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
+        let epoch = partition.leader_epoch();
+        let is_empty = partition.log_end_offset() == 0;
+        let may_lack = is_empty && !self.is_new(partition.topic_id(), epoch) && partition.is_leader();
+        if !may_lack || partition.with_log(|log| log.config().tiered.is_none()) {
+            return Ok(());
+        }
+        let Some(start) = self.start(partition.id(), partition.topic_id(), epoch).await? else { return Ok(()) };
+        let (working, now) = (partition.clone(), self.node.clock.now());
+        let continued = self.node.shutdown.blocking(move || working.continue_behind(&start, now)).await;
+        continued.unwrap_or(Ok(())).map_err(|error| {
+            tracing::error!(partition = %partition.id(), %error, "could not continue a log behind the object store");
+            ErrorCode::KAFKA_STORAGE_ERROR
+        })
+    }
+
+    /// Returns how the log of a follower without records begins, if the leader's first record on disk is `offset`.
+    pub(in crate::broker) async fn start_behind(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+    ) -> Result<LogStart, String> {
+        let has = |state: &RemoteState| state.end().is_some_and(|end| end >= offset);
+        let state = self.states.get(partition, has).await.map_err(|error| error.to_string())?;
+        let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(offset).await;
+        start.map_err(|error| error.to_string())?.ok_or_else(|| format!("the object store ends before offset {offset}"))
+    }
+
+    /// Returns whether this broker has led a partition since its creation, so that the store has no other records of it. A
+    /// single broker keeps its leader epochs when it restarts.
+    fn is_new(&self, topic_id: Uuid, epoch: LeaderEpoch) -> bool {
+        epoch == 0 && !self.topics_at_start.contains(&topic_id)
+    }
+
+    async fn start(
+        self: &Arc<Self>,
+        id: &TopicPartition,
+        topic_id: Uuid,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<LogStart>, ErrorCode> {
+        let (key, clock) = ((topic_id, id.partition), &self.node.socket_clock);
+        let (deadline, start) = {
+            let mut starts = self.starts.lock();
+            if let Some((_, start)) = starts.found.get(&key).filter(|(found_in, _)| *found_in == epoch) {
+                return Ok(start.clone());
+            }
+            let begin =
+                || (clock.monotonic() + self.fetch_wait(), self.load_start(self.states.name(id, topic_id), epoch));
+            let (own, start) = starts.pending.entry((key, epoch)).or_insert_with(begin).clone();
+            // If an earlier read is late, the store is slow. A request for many partitions then does not wait for each.
+            (starts.pending.values().map(|(deadline, _)| *deadline).fold(own, Duration::min), start)
+        };
+        tokio::select! {
+            biased;
+            start = start => start.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
+            () = clock.sleep_until(deadline) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+        }
+    }
+
+    /// Begins to read how a log continues behind the store.
+    fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> Loading<Option<LogStart>> {
+        let (this, key) = (self.clone(), (name.topic_id, name.partition));
+        loading::spawn(&self.node.shutdown, async move {
+            let start = this.read_start(&name).await;
+            let mut starts = this.starts.lock();
+            starts.pending.remove(&(key, epoch));
+            match &start {
+                Ok(start) => drop(starts.found.insert(key, (epoch, start.clone()))),
+                Err(error) => tracing::error!(
+                    partition = %TopicPartition::new(&*name.topic, name.partition),
+                    %error,
+                    "a leader without records serves no requests until it can read the object store"
+                ),
+            }
+            start
+        })
+    }
+
+    async fn read_start(&self, name: &PartitionName) -> Result<Option<LogStart>, StoreError> {
+        let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
+        let Some(end) = state.end() else { return Ok(None) };
+        RemoteLog { state: &state, reader: &self.cache }.start_behind(end).await
+    }
+}

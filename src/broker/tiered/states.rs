@@ -1,0 +1,123 @@
+//! The states of partitions in the store, as far as this broker knows them.
+//!
+//! A state is read when it is needed, and kept. The leader writes it, so the leader always has the newest one. Another
+//! replica reads it again if it lacks an offset. There is one read of a state at a time, for all requests that need it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::loading::{self, Loading};
+use super::{Key, key_of};
+use crate::broker::metadata::ClusterMetadata;
+use crate::broker::node::Node;
+use crate::common::ids::{TopicPartition, Uuid};
+use crate::config::topic as topic_key;
+use crate::metadata::{Image, ResourceType};
+use crate::replica::Partition;
+use crate::tiered::{Files, PartitionName, RemoteState, StoreError};
+
+/// The states of all partitions.
+pub(super) struct States {
+    node: Arc<Node>,
+    metadata: Arc<ClusterMetadata>,
+    files: Files,
+    entries: Mutex<HashMap<Key, Entry>>,
+}
+
+#[derive(Default, Clone)]
+struct Entry {
+    /// The newest known state.
+    known: Option<Arc<RemoteState>>,
+    /// The read that is in progress.
+    loading: Option<Loading<Arc<RemoteState>>>,
+}
+
+impl States {
+    pub(super) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, files: Files) -> Arc<States> {
+        Arc::new(States { node, metadata, files, entries: Mutex::default() })
+    }
+
+    /// Returns the folder of a partition in the store.
+    pub(super) fn name(&self, id: &TopicPartition, topic_id: Uuid) -> PartitionName {
+        let (cluster_id, topic) = (self.node.cluster_id.to_string(), id.topic.to_string());
+        PartitionName { cluster_id, topic, topic_id, partition: id.partition }
+    }
+
+    /// Returns the newest known state of a partition.
+    pub(super) fn known(&self, partition: &Partition) -> Option<Arc<RemoteState>> {
+        self.entries.lock().get(&key_of(partition))?.known.clone()
+    }
+
+    /// Records the state that this broker has as the leader.
+    pub(super) fn set(&self, partition: &Partition, state: RemoteState) {
+        self.entries.lock().entry(key_of(partition)).or_default().known = Some(Arc::new(state));
+    }
+
+    /// Forgets the partitions of a deleted topic.
+    pub(super) fn remove(&self, topic_id: Uuid) {
+        self.entries.lock().retain(|(id, _), _| *id != topic_id);
+    }
+
+    /// Returns the known state of a partition if `is_enough` accepts it, and otherwise the newest one in the store.
+    pub(super) async fn get(
+        self: &Arc<Self>,
+        partition: &Partition,
+        is_enough: impl Fn(&RemoteState) -> bool,
+    ) -> Result<Arc<RemoteState>, StoreError> {
+        let Entry { known, loading } = self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
+        if let Some(known) = known.filter(|known| is_enough(known)) {
+            return Ok(known);
+        }
+        if let Some(earlier) = loading {
+            // This read began before the call, so it may have missed a newer state.
+            let state = earlier.await.map_err(StoreError::Shared)?;
+            if is_enough(&state) {
+                return Ok(state);
+            }
+        }
+        self.load(partition).await.map_err(StoreError::Shared)
+    }
+
+    /// Begins to read the state of a partition, unless that is in progress.
+    fn load(self: &Arc<Self>, partition: &Partition) -> Loading<Arc<RemoteState>> {
+        let (key, mut entries) = (key_of(partition), self.entries.lock());
+        let entry = entries.entry(key).or_default();
+        let (this, name, before) = (self.clone(), self.name(partition.id(), partition.topic_id()), entry.known.clone());
+        let read = async move {
+            let found = this.newest(&name).await;
+            let state = found.map(|found| Arc::new(found.map_or_else(RemoteState::default, |(_, state)| state)));
+            if let Some(entry) = this.entries.lock().get_mut(&key) {
+                entry.loading = None;
+                // What this broker has written meanwhile is newer.
+                let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
+                if let (Ok(state), true) = (&state, is_unchanged) {
+                    entry.known = Some(state.clone());
+                }
+            }
+            state
+        };
+        entry.loading.get_or_insert_with(|| loading::spawn(&self.node.shutdown, read)).clone()
+    }
+
+    /// Reads the newest state file of a partition, and returns it with its number. A restored topic begins with the state
+    /// of the topic that it was restored from.
+    pub(super) async fn newest(&self, name: &PartitionName) -> Result<Option<(u64, RemoteState)>, StoreError> {
+        if let Some(found) = self.files.newest_state(name).await? {
+            return Ok(Some(found));
+        }
+        let Some(origin) = self.metadata.read(|image| restored_from(image, &name.topic)) else { return Ok(None) };
+        let found = self.files.newest_state(&PartitionName { partition: name.partition, ..origin }).await?;
+        Ok(found.map(|(_, state)| (0, state)))
+    }
+}
+
+/// Returns the folder from which a topic was restored, with any partition.
+fn restored_from(image: &Image, topic: &str) -> Option<PartitionName> {
+    let configs = image.configs(ResourceType::Topic, topic)?;
+    let (origin, _) = crate::config::tiered::origin(configs.get(topic_key::REMOTE_LOG_RESTORE_FROM.name())?)?;
+    let (cluster_id, folder) = origin.split_once('/')?;
+    let (topic, topic_id) = crate::tiered::names::topic_of(folder)?;
+    Some(PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 })
+}

@@ -1,0 +1,130 @@
+//! A store that is slow, or never responds, delays only the partitions that need it.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::{NOW, World};
+use crate::protocol::ErrorCode;
+use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use crate::record::batches;
+use crate::store::faulty::Fate;
+
+/// A broker that would wait for the store longer than a test does.
+const PATIENT: &[(&str, &str)] = &[("remote.fetch.max.wait.ms", "600000")];
+
+/// Returns the result of work that must not wait for the store.
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(20), work).await.expect("it waits for the store")
+}
+
+/// Returns a world in which the first records of `flights` are only in the store, and `live` is not tiered.
+async fn with_old_records(properties: &'static [(&'static str, &'static str)]) -> World {
+    let mut world = World::with(properties).await;
+    world.create_with("live", &[]).await;
+    world.produce(8).await;
+    world.work().await;
+    world
+}
+
+/// Fetches these topics from offset 0 in one request. Returns the error of each, and whether it has records.
+async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode, bool)> {
+    let partition = FetchPartition { fetch_offset: 0, partition_max_bytes: 1 << 20, ..Default::default() };
+    let topic =
+        |name: &&str| FetchTopic { topic: (*name).into(), partitions: vec![partition.clone()], ..Default::default() };
+    let request = FetchRequest { max_bytes, topics: topics.iter().map(topic).collect(), ..Default::default() };
+    let response = soon(world.call(&request, 11)).await;
+    let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+    partitions
+        .map(|data| (data.error_code, data.records.is_some_and(|records| batches(&records.0).count() > 0)))
+        .collect()
+}
+
+const EMPTY: (ErrorCode, bool) = (ErrorCode::NONE, false);
+const RECORDS: (ErrorCode, bool) = (ErrorCode::NONE, true);
+
+#[tokio::test]
+async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
+    let world = with_old_records(PATIENT).await;
+    world.append("live", NOW).await;
+    world.store.set(|_, _| Fate::Hangs);
+    // With the smaller limit, the old records could fill the response.
+    for max_bytes in [1 << 20, 50 << 20] {
+        assert_eq!(fetch(&world, &["flights", "live"], max_bytes).await, [EMPTY, RECORDS]);
+        assert_eq!(fetch(&world, &["live", "flights"], max_bytes).await, [RECORDS, EMPTY]);
+    }
+}
+
+#[tokio::test]
+async fn a_new_record_ends_the_wait_for_old_ones() {
+    let world = with_old_records(PATIENT).await;
+    let (requested, mut requests) = mpsc::unbounded_channel();
+    world.store.set(move |_, _| {
+        requested.send(()).unwrap();
+        Fate::Hangs
+    });
+    let append = async {
+        requests.recv().await;
+        world.append("live", NOW).await
+    };
+    assert_eq!(tokio::join!(fetch(&world, &["flights", "live"], 50 << 20), append).0, [EMPTY, RECORDS]);
+}
+
+#[tokio::test]
+async fn old_records_that_were_read_do_not_wait_for_others() {
+    let world = with_old_records(PATIENT).await;
+    world.create("trains").await;
+    for _ in 0..8 {
+        world.append("trains", NOW).await;
+    }
+    world.work().await;
+    world.store.set(|_, path| if path.as_ref().contains("/flights-") { Fate::Hangs } else { Fate::Works });
+    assert_eq!(fetch(&world, &["flights", "trains"], 50 << 20).await, [EMPTY, RECORDS]);
+}
+
+#[tokio::test]
+async fn the_state_of_a_partition_is_read_although_no_fetch_waits_for_it() {
+    let mut world = with_old_records(&[]).await;
+    world.restart().await;
+    let mut lists = [Fate::Waits].into_iter();
+    world.store.set(move |what, _| if what == "list" { lists.next().unwrap_or(Fate::Hangs) } else { Fate::Works });
+    assert_eq!(fetch(&world, &["flights"], 1 << 20).await, [EMPTY]);
+    world.store.release();
+    soon(async { while fetch(&world, &["flights"], 1 << 20).await != [RECORDS] {} }).await;
+}
+
+#[tokio::test]
+async fn a_leader_without_records_waits_for_the_store_alone() {
+    let mut world = World::new().await;
+    world.create_with("live", &[]).await;
+    world.append("live", NOW).await;
+    // After a restart, only the store shows whether `flights` is new or has lost its records.
+    world.store.set(|_, _| Fate::Waits);
+    world.restart().await;
+    let unknown = (ErrorCode::KAFKA_STORAGE_ERROR, false);
+    assert_eq!(fetch(&world, &["flights", "live"], 1 << 20).await, [unknown, RECORDS]);
+    world.store.release();
+    soon(async { while fetch(&world, &["flights"], 1 << 20).await != [EMPTY] {} }).await;
+    world.produce(1).await;
+}
+
+#[tokio::test]
+async fn a_broker_ends_while_the_store_holds_up_a_table() {
+    for (file, is_killed) in [(".parquet", true), (".parquet", false), (".avro", false), (".metadata.json", false)] {
+        let mut world = World::new().await;
+        world.create_with("table", &[("iceberg.mode", "key_value")]).await;
+        world.append("table", NOW).await;
+        let (requested, mut requests) = mpsc::unbounded_channel();
+        world.store.set(move |_, path| match path.as_ref().ends_with(file) {
+            true => requested.send(()).map_or(Fate::Refused, |()| Fate::Hangs),
+            false => Fate::Works,
+        });
+        world.clock.advance(Duration::from_secs(61));
+        soon(requests.recv()).await;
+        let broker = world.broker.take().unwrap();
+        match is_killed {
+            true => soon(broker.kill()).await,
+            false => soon(broker.stop(false)).await.unwrap(),
+        }
+    }
+}
