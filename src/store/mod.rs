@@ -8,10 +8,12 @@
 //! true, so that a store without keys is an error at once, and not a request to an address that no config has.
 
 mod cloud;
+mod direct;
 #[cfg(test)]
 pub(crate) mod faulty;
 mod options;
 mod read;
+mod upload;
 
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
@@ -42,7 +44,9 @@ pub struct Store {
 /// Where the objects are.
 #[derive(Debug, Clone)]
 enum Backend {
-    /// In a store without keys.
+    /// In a folder.
+    Folder(Arc<LocalFileSystem>),
+    /// In another store without keys.
     Fixed(Arc<dyn ObjectStore>),
     /// In a cloud, whose client is replaced when the options change.
     Cloud(Cloud, Arc<RwLock<Client>>),
@@ -136,6 +140,7 @@ impl Store {
     /// Returns the client for one request. It must not be kept, because its keys may expire.
     pub fn objects(&self) -> Arc<dyn ObjectStore> {
         match &self.backend {
+            Backend::Folder(files) => files.clone(),
             Backend::Fixed(objects) => objects.clone(),
             Backend::Cloud(_, client) => client.read().objects.clone(),
         }
@@ -160,6 +165,12 @@ impl Store {
         self.url.starts_with("file://")
     }
 
+    /// Returns the file of an object; `None` if the store is no folder.
+    fn file_of(&self, path: &Path) -> object_store::Result<Option<PathBuf>> {
+        let Backend::Folder(files) = &self.backend else { return Ok(None) };
+        files.path_to_filesystem(path).map(Some)
+    }
+
     fn in_folder(folder: &FilePath) -> Result<Store, StoreError> {
         let failed = |source| StoreError::Folder { path: folder.to_owned(), source };
         std::fs::create_dir_all(folder).map_err(failed)?;
@@ -168,7 +179,7 @@ impl Store {
         let objects = LocalFileSystem::new_with_prefix(&folder)
             .map_err(|source| StoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
-        Ok(Store::over(Arc::new(objects), Path::default(), &url))
+        Ok(Store { backend: Backend::Folder(Arc::new(objects)), root: Path::default(), url })
     }
 }
 

@@ -1,19 +1,20 @@
 //! Reads a part of an object.
 //!
-//! A file is read into a page-aligned buffer that is used again. The `object_store` crate reads it into new memory
-//! instead, and zeroes that first, which takes longer than the read itself.
+//! It is read into a page-aligned buffer that is used again. The `object_store` crate takes new memory instead, whose page
+//! faults take longer than the read itself.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Write};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectStore};
 
 use crate::common::buffer::BufferPool;
 
-/// Returns bytes of an object; fewer if it ends before. The buffer for those of a file is from `buffers`.
+/// Returns bytes of an object; fewer if it ends before. Their buffer is from `buffers`.
 ///
 /// # Errors
 /// Those of the store.
@@ -24,22 +25,34 @@ pub async fn read(
     buffers: &BufferPool,
 ) -> object_store::Result<Bytes> {
     let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
-    match objects.get_opts(path, options).await? {
-        GetResult { payload: GetResultPayload::File(file, _), range, .. } => {
-            let buffers = buffers.clone();
-            let read = tokio::task::spawn_blocking(move || read_file(file, range, &buffers)).await?;
-            read.map_err(|source| object_store::Error::Generic { store: "folder", source: Box::new(source) })
+    let GetResult { payload, range, .. } = objects.get_opts(path, options).await?;
+    let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+    let mut buffer = buffers.take(len).map_err(failed)?;
+    match payload {
+        GetResultPayload::File(file, _) => {
+            blocking(move || file.read_exact_at(buffer.bytes_mut(), range.start).map(|()| buffer.freeze())).await
         }
-        found => found.bytes().await,
+        GetResultPayload::Stream(mut body) => {
+            let mut rest = buffer.bytes_mut();
+            while let Some(bytes) = body.try_next().await? {
+                rest.write_all(&bytes)
+                    .map_err(|_| failed(io::Error::other("the response is longer than its range")))?;
+            }
+            let filled = len - rest.len();
+            Ok(buffer.freeze().slice(..filled))
+        }
     }
 }
 
-fn read_file(mut file: File, range: Range<u64>, buffers: &BufferPool) -> io::Result<Bytes> {
-    let len = usize::try_from(range.end - range.start).map_err(|_| io::ErrorKind::InvalidInput)?;
-    let mut buffer = buffers.take(len)?;
-    file.seek(SeekFrom::Start(range.start))?;
-    file.read_exact(buffer.bytes_mut())?;
-    Ok(buffer.freeze())
+/// Runs work on a file on a thread that may block.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> object_store::Result<T> {
+    tokio::task::spawn_blocking(work).await?.map_err(failed)
+}
+
+fn failed(source: io::Error) -> object_store::Error {
+    object_store::Error::Generic { store: "I/O", source: Box::new(source) }
 }
 
 #[cfg(test)]

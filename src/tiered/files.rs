@@ -22,11 +22,8 @@ use crate::store::{self, Store, TABLES};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
 const PART: usize = 16 << 20;
-/// How many bytes of a segment are read back at once: so few from a folder that they stay in the processor's cache.
-const COMPARED: usize = 8 << 20;
-const COMPARED_IN_FOLDER: usize = 1 << 20;
-/// How many bytes of unused buffers are kept.
-const KEPT_BUFFERS: usize = 16 << 20;
+/// How many bytes of unused buffers are kept: enough for the requests that one reader has in flight.
+const KEPT_BUFFERS: usize = 32 << 20;
 /// How many old state files are kept. A late leader then finds its number taken.
 const KEPT_STATES: u64 = 8;
 
@@ -210,32 +207,12 @@ impl Files {
         object: &SegmentObject,
         pace: impl Fn(usize) -> F,
     ) -> Result<(), StoreError> {
-        let path = self.path(&object.segment.object);
-        if object.batches.len() + object.tail.len() <= self.part {
-            pace(object.batches.len()).await;
-            let payload = PutPayload::from_iter([object.batches.clone(), object.tail.clone()]);
-            self.objects().put(&path, payload).await?;
-            return Ok(());
+        let (mut parts, mut rest) = (Vec::new(), object.batches.clone());
+        while rest.len() > self.part {
+            parts.push(rest.split_to(self.part).into());
         }
-        let mut upload = self.objects().put_multipart(&path).await?;
-        let uploaded = async {
-            let mut rest = object.batches.clone();
-            while rest.len() > self.part {
-                pace(self.part).await;
-                upload.put_part(rest.split_to(self.part).into()).await?;
-            }
-            pace(rest.len()).await;
-            upload.put_part(PutPayload::from_iter([rest, object.tail.clone()])).await?;
-            upload.complete().await
-        };
-        match uploaded.await {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                // Parts of an unfinished upload are invisible, but are paid for.
-                let _ = upload.abort().await;
-                Err(error.into())
-            }
-        }
+        parts.push(PutPayload::from_iter([rest, object.tail.clone()]));
+        Ok(self.store.upload(&self.path(&object.segment.object), parts, pace).await?)
     }
 
     /// Reads a segment back, and compares it with what was uploaded.
@@ -243,14 +220,8 @@ impl Files {
     /// # Errors
     /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
     pub async fn compare(&self, object: &SegmentObject) -> Result<(), StoreError> {
-        let (segment, mut crc, mut at) = (&object.segment, 0, 0);
-        let at_once = self.part.min(if self.is_folder() { COMPARED_IN_FOLDER } else { COMPARED });
-        while at < segment.bytes {
-            let to = segment.bytes.min(at + at_once as u64);
-            let part = self.read(&segment.object, at..to).await?;
-            crc = crc32c::crc32c_append(crc, &part);
-            at = to;
-        }
+        let segment = &object.segment;
+        let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
         let tail = self.tail(segment).await?;
         match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
             true => Ok(()),

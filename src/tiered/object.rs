@@ -1,4 +1,4 @@
-//! The format of a segment in the store. One object has everything, so a copy is never half there.
+//! The format of a segment in the store. One object has everything, so no part of a copy can be missing.
 //!
 //! ```text
 //! +---------+--------------+------------+------------------+---------------+-----------+--------+
@@ -54,11 +54,13 @@ impl SegmentObject {
         let (mut offsets, mut times) = (Vec::new(), Vec::new());
         let (mut position, mut indexed) = (0u64, 0u64);
         let mut max = time_index::Entry { timestamp: -1, offset: closed.start };
-        let mut last_time = -1;
+        let (mut last_time, mut crc) = (-1, 0);
         for batch in batches(&closed.batches) {
             let at = |what: String| Damaged(format!("the segment is damaged at byte {position}: {what}"));
             let batch = batch.map_err(|error| at(error.to_string()))?;
             batch.verify_crc().map_err(|error| at(error.to_string()))?;
+            // The batch is still in the processor's cache.
+            crc = crc32c::crc32c_append(crc, batch.as_bytes());
             if batch.max_timestamp() > max.timestamp {
                 max = time_index::Entry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
             }
@@ -77,7 +79,6 @@ impl SegmentObject {
         let aborted: Vec<u8> = closed.aborted.iter().flat_map(AbortedTxn::encode).collect();
         let epochs = LeaderEpochs::of(&closed.epochs);
         let parts = [&offsets, &times, &aborted, epochs.encode().as_bytes(), &closed.producers].map(<[u8]>::to_vec);
-        let crc = crc32c::crc32c(&closed.batches);
         let mut tail = BytesMut::with_capacity(parts.iter().map(Vec::len).sum::<usize>() + FOOTER_LEN);
         parts.iter().for_each(|part| tail.put_slice(part));
         tail.put_slice(MAGIC);

@@ -1,0 +1,149 @@
+//! Writes a large object in parts, and reads it back for its checksum.
+//!
+//! Crash: a cloud keeps the parts of an unfinished upload invisible. A folder has the unfinished file under the object's
+//! name, so that a list finds it and it can be deleted. Therefore the name must be new, and no reader may know it yet.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::TryStreamExt;
+use object_store::path::Path;
+use object_store::{GetOptions, ObjectStoreExt, PutPayload, Result};
+
+use super::read::blocking;
+use super::{Store, direct};
+use crate::common::buffer::BufferPool;
+
+/// How many bytes are read back with one request. A request may take 30 s.
+const READ_BACK: u64 = 16 << 20;
+/// How many bytes of a file are read at once: so few that they stay in the processor's cache.
+const READ_AT_ONCE: usize = 4 << 20;
+
+impl Store {
+    /// Stores an object with a new name. `pace` is called before each part with its size. All parts but the last must
+    /// have the same size, of at least 5 MiB.
+    ///
+    /// # Errors
+    /// Those of the store. The parts are removed, but the object may exist.
+    pub async fn upload<F: Future<Output = ()>>(
+        &self,
+        path: &Path,
+        parts: Vec<PutPayload>,
+        pace: impl Fn(usize) -> F,
+    ) -> Result<()> {
+        if let Some(file) = self.file_of(path)? {
+            return write_file(file, parts, pace).await;
+        }
+        if let [only] = &parts[..] {
+            pace(only.content_length()).await;
+            return self.objects().put(path, only.clone()).await.map(drop);
+        }
+        let mut upload = self.objects().put_multipart(path).await?;
+        let uploaded = async {
+            for part in parts {
+                pace(part.content_length()).await;
+                upload.put_part(part).await?;
+            }
+            upload.complete().await
+        };
+        let uploaded = uploaded.await;
+        if uploaded.is_err() {
+            // Parts of an unfinished upload are invisible, but are paid for.
+            let _ = upload.abort().await;
+        }
+        uploaded.map(drop)
+    }
+
+    /// Reads the first `len` bytes of an object, and returns their CRC-32C. Does not keep them in memory.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn checksum(&self, path: &Path, len: u64, buffers: &BufferPool) -> Result<u32> {
+        let mut crc = 0;
+        for start in (0..len).step_by(READ_BACK as usize) {
+            let range = start..len.min(start + READ_BACK);
+            crc = match self.file_of(path)? {
+                Some(file) => {
+                    let buffers = buffers.clone();
+                    blocking(move || {
+                        let (file, mut buffer) = (File::open(file)?, buffers.take(READ_AT_ONCE)?);
+                        range.clone().step_by(READ_AT_ONCE).try_fold(crc, |crc, at| {
+                            let bytes = &mut buffer.bytes_mut()[..READ_AT_ONCE.min((range.end - at) as usize)];
+                            direct::read_at(&file, bytes, at).map(|()| crc32c::crc32c_append(crc, bytes))
+                        })
+                    })
+                    .await?
+                }
+                None => {
+                    let body = self.objects().get_opts(path, GetOptions::new().with_range(Some(range))).await?;
+                    body.into_stream().try_fold(crc, async |crc, bytes| Ok(crc32c::crc32c_append(crc, &bytes))).await?
+                }
+            };
+        }
+        Ok(crc)
+    }
+}
+
+async fn write_file<F: Future<Output = ()>>(
+    path: PathBuf,
+    parts: Vec<PutPayload>,
+    pace: impl Fn(usize) -> F,
+) -> Result<()> {
+    let created = path.clone();
+    let (file, mut position) = (Arc::new(blocking(move || direct::create(&created)).await?), 0);
+    for part in parts {
+        pace(part.content_length()).await;
+        for bytes in part {
+            let (file, len) = (file.clone(), bytes.len() as u64);
+            blocking(move || direct::write_at(&file, &bytes, position)).await?;
+            position += len;
+        }
+    }
+    blocking(move || direct::sync(&file, &path)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use futures_util::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_object_has_its_parts_and_their_checksum_in_each_kind_of_store() {
+        let (dir, buffers) = (tempfile::tempdir().unwrap(), BufferPool::new(0));
+        let whole: Bytes = (0..=250).collect::<Vec<u8>>().repeat(70_000).into();
+        for url in [&*dir.path().to_string_lossy(), "memory://"] {
+            let store = Store::open(url, &Default::default()).unwrap();
+            for size in [6 << 20, whole.len()] {
+                let (path, paced) = (Path::from(format!("a/{size}")), AtomicUsize::new(0));
+                let parts = whole.chunks(size).map(|part| whole.slice_ref(part).into()).collect();
+                store.upload(&path, parts, |len| ready(_ = paced.fetch_add(len, Ordering::Relaxed))).await.unwrap();
+                assert_eq!(paced.into_inner(), whole.len());
+                assert!(store.objects().get(&path).await.unwrap().bytes().await.unwrap() == whole, "{url}");
+                for len in [1, whole.len() - 7] {
+                    let crc = store.checksum(&path, len as u64, &buffers).await.unwrap();
+                    assert_eq!(crc, crc32c::crc32c(&whole[..len]), "{url}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_list_finds_what_an_interrupted_upload_leaves_in_a_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&dir.path().to_string_lossy(), &Default::default()).unwrap();
+        let (path, interrupted) = (Path::from("a/b"), tokio::sync::Notify::new());
+        let pace = |len| if len == 1 { ready(()).boxed() } else { (interrupted.notify_one(), pending().boxed()).1 };
+        tokio::select! {
+            _ = store.upload(&path, vec!["1".into(), "22".into()], pace) => panic!("the second part was not paced"),
+            () = interrupted.notified() => {}
+        }
+        let found: Vec<_> = store.objects().list(None).map_ok(|meta| meta.location).try_collect().await.unwrap();
+        assert_eq!(found, [path]);
+    }
+}
