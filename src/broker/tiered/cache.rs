@@ -1,24 +1,22 @@
 //! What was read from the object store, on disk: chunks of batches, and the parts after them.
 //!
 //! A chunk is read once for all its readers, and the read goes on if they no longer wait: so a store that is slower than a
-//! consumer's patience is not asked again and again. Failed reads are not kept. Chunks are files that are mapped and then
-//! unlinked, so the memory is the system's, and nothing is left after a crash. The least recently used ones are dropped
-//! when there are too many.
+//! consumer's patience is not asked again and again. Failed reads are not kept. Chunks are mapped files, so their
+//! memory is the system's. The least recently used ones are dropped when there are too many.
 //!
 //! The first reads of a sequence also load the chunks that follow, because each request to a store takes long.
 //!
 //! A folder is read without the chunks, because the system caches its files: see `folder`.
 
 mod ahead;
+mod chunk_files;
 mod folder;
 mod positions;
 
 use std::collections::HashMap;
-use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -29,11 +27,12 @@ use super::loading::{self, Loading};
 use super::traffic::{Direction, Traffic};
 use crate::common::ids::Offset;
 use crate::common::shutdown::Shutdown;
-use crate::log::fs::{OpenMode, SharedFs};
+use crate::log::fs::SharedFs;
 use crate::tiered::object::Tail;
 use crate::tiered::{Files, RemoteSegment, SegmentReader, StoreError};
 
 use ahead::ReadsAhead;
+use chunk_files::{ChunkFiles, StoredChunk};
 use folder::Memory;
 use positions::Positions;
 
@@ -43,8 +42,6 @@ const CHUNK: u64 = 8 << 20;
 const AHEAD: u64 = 3;
 /// How many reads before the end of a segment the next one is loaded.
 const READS_BEFORE: Offset = 8;
-/// The names of its files begin with this.
-const PREFIX: &str = "object-store-cache.";
 
 /// The cache.
 #[derive(Clone)]
@@ -54,14 +51,12 @@ pub(super) struct SegmentCache {
 
 struct Inner {
     files: Files,
-    fs: SharedFs,
-    dir: PathBuf,
+    on_disk: ChunkFiles,
     limit: u64,
     permits: Semaphore,
     shutdown: Shutdown,
     traffic: Arc<Traffic>,
     kept: Mutex<Kept>,
-    next_file: AtomicU64,
     positions: Positions,
     memory: Memory,
     ahead: ReadsAhead,
@@ -76,7 +71,7 @@ struct Kept {
 }
 
 struct Chunk {
-    loading: Loading<Bytes>,
+    loading: Loading<Arc<StoredChunk>>,
     bytes: u64,
     used: u64,
 }
@@ -101,21 +96,15 @@ impl SegmentCache {
         shutdown: Shutdown,
         traffic: Arc<Traffic>,
     ) -> SegmentCache {
-        for entry in fs.list(&dir).unwrap_or_default().iter().filter(|entry| entry.name.starts_with(PREFIX)) {
-            // Such a file only takes space.
-            let _ = fs.remove_file(&dir.join(&entry.name));
-        }
         SegmentCache {
             shared: Arc::new(Inner {
                 files,
-                fs,
-                dir,
+                on_disk: ChunkFiles::new(fs, dir),
                 limit,
                 permits: Semaphore::new(readers),
                 shutdown,
                 traffic,
                 kept: Mutex::default(),
-                next_file: AtomicU64::new(0),
                 positions: Positions::default(),
                 memory: Memory::default(),
                 ahead: ReadsAhead::default(),
@@ -124,7 +113,7 @@ impl SegmentCache {
     }
 
     /// Returns the bytes of an object, from the cache or from the store.
-    fn load(&self, object: &str, range: Range<u64>) -> Loading<Bytes> {
+    fn load(&self, object: &str, range: Range<u64>) -> Loading<Arc<StoredChunk>> {
         let key = (object.to_owned(), range.start);
         let mut kept = self.shared.kept.lock();
         kept.tick += 1;
@@ -189,22 +178,10 @@ impl Inner {
         read
     }
 
-    async fn fetch(self: &Arc<Self>, object: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+    async fn fetch(self: &Arc<Self>, object: &str, range: Range<u64>) -> Result<Arc<StoredChunk>, StoreError> {
         let (read, shared) = (self.request(object, range).await?, self.clone());
-        let mapped = self.shutdown.blocking(move || shared.map(&read)).await;
-        Ok(mapped.unwrap_or_else(|| Err(loading::stopping()))?)
-    }
-
-    /// Writes bytes to a file without a name, and maps it.
-    fn map(&self, bytes: &Bytes) -> io::Result<Bytes> {
-        let path = self.dir.join(format!("{PREFIX}{}", self.next_file.fetch_add(1, Ordering::Relaxed)));
-        let file = self.fs.open(&path, OpenMode::Fresh)?;
-        let mapped = (|| {
-            file.write_at(0, &mut [IoSlice::new(bytes)])?;
-            file.map(bytes.len() as u64)?.slice(0, bytes.len())
-        })();
-        self.fs.remove_file(&path)?;
-        mapped
+        let stored = self.shutdown.blocking(move || shared.on_disk.store(&read)).await;
+        Ok(stored.unwrap_or_else(|| Err(loading::stopping()))?)
     }
 }
 
@@ -225,16 +202,14 @@ impl SegmentReader for SegmentCache {
                 let next = (1..=AHEAD).map(|index| start + index * CHUNK).take_while(|at| *at < segment.bytes);
                 next.for_each(|at| drop(self.load(object, chunk(at))));
             }
-            let bytes = loading.await.map_err(StoreError::Shared)?;
-            let (from, to) = ((range.start - start) as usize, (range.end - start).min(bytes.len() as u64) as usize);
-            Ok(bytes.slice(from..to))
+            Ok(loading.await.map_err(StoreError::Shared)?.read(range.start - start..range.end - start)?)
         })
     }
 
     fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>> {
         Box::pin(async move {
             let range = segment.bytes..segment.bytes + segment.tail;
-            let bytes = self.load(&segment.object, range).await.map_err(StoreError::Shared)?;
+            let bytes = self.load(&segment.object, range).await.map_err(StoreError::Shared)?.read(0..segment.tail)?;
             Ok(Arc::new(Tail::parse(segment, &bytes)?))
         })
     }

@@ -1,0 +1,133 @@
+//! The files of the cache: one for each chunk, which is read through a map.
+//!
+//! A file is deleted when the last reader drops its bytes. A few files of full chunks are overwritten instead, because a
+//! full cache replaces a chunk for each one that it loads, and new pages cost three times as much as the copy into them.
+//!
+//! Crash: the next start deletes all files.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::CHUNK;
+use crate::log::fs::{Map, OpenMode, SharedFs};
+
+/// The names of the files begin with this.
+const PREFIX: &str = "object-store-cache.";
+/// How many unused files are kept.
+const MOST_SPARE: usize = 4;
+
+/// The files in one folder.
+pub(super) struct ChunkFiles {
+    fs: SharedFs,
+    dir: PathBuf,
+    next_number: AtomicU64,
+    /// Files of full chunks without readers.
+    spare: Arc<Mutex<Vec<ChunkFile>>>,
+}
+
+/// A file that is deleted when this is dropped.
+struct ChunkFile {
+    fs: SharedFs,
+    path: PathBuf,
+}
+
+impl Drop for ChunkFile {
+    fn drop(&mut self) {
+        // A file that remains only takes space until the next start.
+        let _ = self.fs.remove_file(&self.path);
+    }
+}
+
+/// A file with a chunk.
+pub(super) struct StoredChunk {
+    map: Arc<dyn Map>,
+    file: Option<ChunkFile>,
+    spare: Weak<Mutex<Vec<ChunkFile>>>,
+}
+
+impl StoredChunk {
+    /// Returns the bytes in a range, or those up to the end of the chunk. Each reader gets a slice of its own from the
+    /// map, because pages count as this process's memory until their slice is dropped.
+    pub(super) fn read(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
+        let len = range.end.min(self.map.len()).saturating_sub(range.start);
+        let bytes = self.map.slice(range.start, len as usize)?;
+        Ok(Bytes::from_owner(Slice { bytes, _chunk: self }))
+    }
+}
+
+impl Drop for StoredChunk {
+    fn drop(&mut self) {
+        if let Some(spare) = self.spare.upgrade().filter(|_| self.map.len() == CHUNK) {
+            let mut spare = spare.lock();
+            if spare.len() < MOST_SPARE {
+                spare.extend(self.file.take());
+            }
+        }
+    }
+}
+
+/// Bytes that keep their file from being overwritten.
+struct Slice {
+    bytes: Bytes,
+    _chunk: Arc<StoredChunk>,
+}
+
+impl AsRef<[u8]> for Slice {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl ChunkFiles {
+    /// Creates the access to a folder, and deletes the files that a crash left there.
+    pub(super) fn new(fs: SharedFs, dir: PathBuf) -> ChunkFiles {
+        for entry in fs.list(&dir).unwrap_or_default().iter().filter(|entry| entry.name.starts_with(PREFIX)) {
+            drop(ChunkFile { fs: fs.clone(), path: dir.join(&entry.name) });
+        }
+        ChunkFiles { fs, dir, next_number: AtomicU64::new(0), spare: Arc::default() }
+    }
+
+    /// Writes bytes to a file. Blocks on the disk.
+    pub(super) fn store(&self, bytes: &[u8]) -> io::Result<Arc<StoredChunk>> {
+        let spare = if bytes.len() as u64 == CHUNK { self.spare.lock().pop() } else { None };
+        let mode = if spare.is_some() { OpenMode::Create } else { OpenMode::Fresh };
+        let file = spare.unwrap_or_else(|| {
+            let name = format!("{PREFIX}{}", self.next_number.fetch_add(1, Ordering::Relaxed));
+            ChunkFile { fs: self.fs.clone(), path: self.dir.join(name) }
+        });
+        let opened = self.fs.open(&file.path, mode)?;
+        opened.write_at(0, &mut [IoSlice::new(bytes)])?;
+        let map = opened.map(bytes.len() as u64)?;
+        Ok(Arc::new(StoredChunk { map, file: Some(file), spare: Arc::downgrade(&self.spare) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::fs::RealFs;
+
+    #[test]
+    fn a_file_is_overwritten_only_after_its_last_reader_and_none_remains() {
+        let dir = tempfile::tempdir().unwrap();
+        let count = || std::fs::read_dir(dir.path()).unwrap().count();
+        std::fs::write(dir.path().join(format!("{PREFIX}0")), "left by a crash").unwrap();
+        let files = ChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
+        let full = |byte| files.store(&vec![byte; CHUNK as usize]).unwrap();
+        let first = full(1).read(0..2).unwrap();
+        drop(full(2));
+        let third = full(3).read(0..CHUNK).unwrap();
+        assert_eq!((&first[..], third[0], third[CHUNK as usize - 1], count()), (&[1, 1][..], 3, 3, 2));
+        assert_eq!(files.store(b"tail").unwrap().read(1..9).unwrap(), "ail");
+        drop((first, files));
+        assert_eq!(count(), 1);
+        drop(third);
+        assert_eq!(count(), 0);
+    }
+}
