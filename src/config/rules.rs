@@ -10,6 +10,10 @@ use super::value::split_list;
 use super::values::{Layer, Values};
 use super::{broker, client, client_metrics, group, listener, security, tiered, topic};
 
+/// Why a build without the feature `iceberg` has no tables.
+pub(crate) const WITHOUT_ICEBERG: &str =
+    "this program was built without Iceberg tables: install it again without --no-default-features";
+
 /// Checks the rules for the scope of the configuration.
 pub(super) fn check(values: &Values) -> Result<(), ConfigError> {
     let broken = match values.owner().scope {
@@ -29,6 +33,9 @@ pub(super) fn check(values: &Values) -> Result<(), ConfigError> {
 
 fn topic_rules(values: &Values) -> Option<String> {
     let mode = values.get(topic::ICEBERG_MODE);
+    if mode != "disabled" && !cfg!(feature = "iceberg") {
+        return Some(format!("iceberg.mode is {mode}, but {WITHOUT_ICEBERG}"));
+    }
     if mode != "disabled" && values.base().is_some_and(|broker| broker.get(broker::OBJECT_STORE_URL).is_none()) {
         return Some(format!(
             "iceberg.mode is {mode}, but the cluster has no place for tables: set object.store.url on each node"

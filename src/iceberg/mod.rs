@@ -17,6 +17,7 @@
 //! Nothing here reads or writes a store: functions take and return bytes.
 
 mod avro;
+#[cfg_attr(not(feature = "iceberg"), path = "without_parquet.rs")]
 pub mod data;
 pub mod fields;
 pub mod manifest;
@@ -37,7 +38,12 @@ pub enum IcebergError {
     /// Rows cannot be converted to the columns.
     #[error("rows cannot be written to the table's columns: {0}")]
     Arrow(#[from] arrow_schema::ArrowError),
+    /// This build cannot write data files.
+    #[cfg(not(feature = "iceberg"))]
+    #[error("{}", crate::config::rules::WITHOUT_ICEBERG)]
+    NotBuilt,
     /// A data file cannot be written.
+    #[cfg(feature = "iceberg")]
     #[error("a data file cannot be written: {0}")]
     Parquet(#[from] parquet::errors::ParquetError),
 }

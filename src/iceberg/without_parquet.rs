@@ -1,0 +1,53 @@
+//! The module `data` of a build without the feature `iceberg`: each attempt to write a data file is an error.
+//!
+//! Such a build refuses `iceberg.mode`. It gets here only if another node of its cluster has accepted that config.
+
+use std::collections::BTreeMap;
+
+use arrow_array::ArrayRef;
+use bytes::Bytes;
+
+use super::IcebergError;
+use super::manifest::DataFile;
+use super::metadata::Partitioning;
+use super::schema::Schema;
+
+/// A written file without its URL.
+#[derive(Debug)]
+pub struct Written {
+    /// Its content.
+    pub bytes: Vec<u8>,
+    /// Its description.
+    pub file: DataFile,
+}
+
+/// A writer that refuses all rows.
+#[derive(Debug)]
+pub struct DataWriter;
+
+impl DataWriter {
+    /// Creates the writer.
+    pub fn new(_: Schema, _: Partitioning, _: usize) -> DataWriter {
+        DataWriter
+    }
+
+    /// Fails with [`IcebergError::NotBuilt`].
+    pub fn write(&mut self, _: &BTreeMap<i32, ArrayRef>, _: usize) -> Result<(), IcebergError> {
+        Err(IcebergError::NotBuilt)
+    }
+
+    /// Returns no files.
+    pub fn take_done(&mut self) -> Vec<Written> {
+        Vec::new()
+    }
+
+    /// Fails with [`IcebergError::NotBuilt`].
+    pub fn finish(self) -> Result<Vec<Written>, IcebergError> {
+        Err(IcebergError::NotBuilt)
+    }
+}
+
+/// Fails with [`IcebergError::NotBuilt`].
+pub fn merge(_: Vec<Bytes>, _: Schema, _: Partitioning, _: usize) -> Result<Vec<Written>, IcebergError> {
+    Err(IcebergError::NotBuilt)
+}
