@@ -7,15 +7,16 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinHandle;
 
 use super::ScanError;
 use super::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
 use crate::client::fetch::{FetchBatches, FetchedBatches};
 use crate::client::network::{Network, Wanted};
-use crate::client::offsets::{EARLIEST, EARLIEST_LOCAL, LATEST, list_offsets, retrying};
+use crate::client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
 use crate::client::{ClientError, Result};
 use crate::common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use crate::common::shutdown::Shutdown;
 use crate::protocol::ErrorCode;
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
@@ -31,6 +32,8 @@ pub struct FetchSource {
     /// The time limit of one call.
     within: Duration,
     check_crcs: bool,
+    /// Ends the calls that wait.
+    stop: Shutdown,
 }
 
 impl fmt::Debug for FetchSource {
@@ -42,13 +45,25 @@ impl fmt::Debug for FetchSource {
 impl FetchSource {
     /// Creates a source for a topic in the cluster of `network`. A call fails after `within`.
     pub fn new(network: Arc<Network>, topic: &str, within: Duration) -> FetchSource {
-        FetchSource { topic: topic.into(), topic_id: Arc::default(), network, within, check_crcs: true }
+        FetchSource {
+            topic: topic.into(),
+            topic_id: Arc::default(),
+            network,
+            within,
+            check_crcs: true,
+            stop: Shutdown::new(),
+        }
     }
 
     /// Returns the same source, restricted to the topic with this id; [`Uuid::ZERO`] means any.
     pub fn with_id(self, topic_id: Uuid) -> FetchSource {
         let known = if topic_id.is_zero() { OnceLock::new() } else { OnceLock::from(topic_id) };
         FetchSource { topic_id: Arc::new(known), ..self }
+    }
+
+    /// Returns the same source, whose calls fail at once after this signal.
+    pub fn until(self, stop: &Shutdown) -> FetchSource {
+        FetchSource { stop: stop.clone(), ..self }
     }
 
     /// Returns the id of the cluster, once a broker has reported it.
@@ -61,13 +76,8 @@ impl FetchSource {
     /// # Errors
     /// Errors of the cluster.
     pub fn local_start(&self, partition: i32) -> std::result::Result<Offset, ScanError> {
-        let this = self.clone();
-        match self.wait(async move { this.look_up(&[partition], EARLIEST_LOCAL, false).await }) {
-            Ok(found) => Ok(found.get(&partition).copied().unwrap_or_default()),
-            // Brokers of this age have everything on their disks.
-            Err(ScanError::Client(error)) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
-            Err(error) => Err(error),
-        }
+        let (network, name, within) = (self.network.clone(), self.name(partition), self.within);
+        self.wait(async move { local_start(&network, &name, within).await })
     }
 
     /// Returns whether the topic with this name is still the same, according to the current metadata.
@@ -81,9 +91,15 @@ impl FetchSource {
         &self,
         future: impl Future<Output = Result<T>> + Send + 'static,
     ) -> std::result::Result<T, ScanError> {
-        let runtime = &self.network.doors().runtime;
-        let done = runtime.block_on(runtime.spawn(future));
-        Ok(done.map_err(ended)??)
+        Ok(self.join(self.network.doors().runtime.spawn(future))?)
+    }
+
+    /// Blocks until a task has ended, or until the signal to stop.
+    fn join<T>(&self, mut task: JoinHandle<Result<T>>) -> Result<T> {
+        let done = self.network.doors().runtime.block_on(self.stop.unless_begun(&mut task));
+        task.abort();
+        // A task ends early only if its runtime ends.
+        done.and_then(|done| done.ok()).ok_or(ClientError::Closed("client"))?
     }
 
     fn name(&self, partition: i32) -> TopicPartition {
@@ -118,11 +134,6 @@ impl FetchSource {
         let found = list_offsets(&self.network, &wanted, read_committed, self.within).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
-}
-
-/// A task ends early only if its runtime ends.
-fn ended(_: JoinError) -> ClientError {
-    ClientError::Closed("client")
 }
 
 impl Source for FetchSource {
@@ -221,8 +232,7 @@ impl Cursor for FetchCursor {
     fn next(&mut self) -> std::result::Result<Option<Chunk>, ScanError> {
         while self.range.start < self.range.end {
             let coming = self.coming.take().unwrap_or_else(|| self.ask());
-            let fetched = self.source.network.doors().runtime.block_on(coming);
-            let fetched = fetched.map_err(ended)?.map_err(|error| self.explain(error))?;
+            let fetched = self.source.join(coming).map_err(|error| self.explain(error))?;
             if !self.source.is_same() {
                 return Err(ScanError::Removed { partition: self.source.name(self.range.partition) });
             }

@@ -193,6 +193,12 @@ impl Cursor for LogCursor {
             ReadError::OffsetOutOfRange { log_start_offset, .. } if start < log_start_offset => {
                 ScanError::Gone { partition: self.name.clone(), from: start, log_start: log_start_offset }
             }
+            ReadError::OffsetOutOfRange { .. } if start < self.local.reader.local_log_start_offset() => {
+                ScanError::Store(format!(
+                    "offset {start} of {} moved to the object store during the scan: start a new scan",
+                    self.name
+                ))
+            }
             ReadError::OffsetOutOfRange { log_end_offset, .. } => {
                 ScanError::Cut { partition: self.name.clone(), end, log_end: log_end_offset }
             }

@@ -15,7 +15,7 @@ use crate::protocol::{ApiKey, ErrorCode};
 use crate::record::{BatchError, batches};
 
 use super::network::{Network, Purpose, Wanted};
-use super::offsets::retrying;
+use super::offsets::{local_start, retrying};
 use super::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
@@ -41,7 +41,7 @@ pub struct FetchBatches {
 /// The result of a fetch.
 #[derive(Debug, Clone, Default)]
 pub struct FetchedBatches {
-    /// Whole batches; empty if there are no records yet.
+    /// Whole batches; empty if there are no records yet, or if compaction has removed all up to the end.
     pub batches: Bytes,
     /// The aborted transactions in them, by producer and first offset.
     pub aborted: Vec<(ProducerId, Offset)>,
@@ -50,7 +50,8 @@ pub struct FetchedBatches {
 }
 
 impl FetchBatches {
-    /// Sends the request to the leader, and retries until `within` is over, because the leader may change.
+    /// Sends the request to the leader, and retries until `within` is over, because the leader may change, and its
+    /// object store may be slow.
     ///
     /// # Errors
     /// [`ErrorCode::OFFSET_OUT_OF_RANGE`] and other errors of the broker, and [`ClientError::Batch`] for damaged bytes.
@@ -64,7 +65,15 @@ impl FetchBatches {
                 if refresh {
                     network.refresh(Wanted::Topics(topic), false).await?;
                 }
-                self.fetch_once(network).await
+                let fetched = self.fetch_once(network).await?;
+                // A broker sends nothing while its object store is slow, or the quota for old records is exceeded.
+                let is_missing = fetched.batches.is_empty() && self.offset < fetched.end;
+                if is_missing && self.offset < local_start(network, &self.partition, within).await? {
+                    let what =
+                        format!("fetch of {} at offset {}, in the broker's object store", self.partition, self.offset);
+                    return Err(ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, what));
+                }
+                Ok(fetched)
             }
         })
         .await

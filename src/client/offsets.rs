@@ -201,6 +201,19 @@ pub async fn list_offsets(
     Ok(found.into_inner())
 }
 
+/// Returns the first offset on the disk of a partition's leader. Earlier records are in an object store.
+///
+/// # Errors
+/// Those of [`list_offsets`].
+pub async fn local_start(network: &Network, partition: &TopicPartition, within: Duration) -> Result<Offset> {
+    match list_offsets(network, &HashMap::from([(partition.clone(), EARLIEST_LOCAL)]), false, within).await {
+        Ok(found) => Ok(found.get(partition).map_or(0, |found| found.offset)),
+        // Brokers of this age have everything on their disks.
+        Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns the offset after the last record that the leader of a partition has from the leader epochs up to `epoch`; `None`
 /// if it has none. A reader whose last record is from `epoch` has lost records if it has read further.
 ///

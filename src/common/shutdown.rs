@@ -19,6 +19,16 @@ pub struct Shutdown {
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
+/// Sends its signal when it is dropped.
+#[derive(Debug)]
+pub struct BeginOnDrop(Shutdown);
+
+impl Drop for BeginOnDrop {
+    fn drop(&mut self) {
+        self.0.begin();
+    }
+}
+
 impl Default for Shutdown {
     fn default() -> Shutdown {
         Shutdown { signal: Arc::new(watch::channel(false).0), tasks: Arc::default() }
@@ -29,6 +39,21 @@ impl Shutdown {
     /// Creates a signal that is not sent yet.
     pub fn new() -> Shutdown {
         Shutdown::default()
+    }
+
+    /// Creates a signal that is sent when the guard is dropped. A task that waits for blocking work keeps the guard, so
+    /// that the work ends with the task, also if that is aborted.
+    pub fn scoped() -> (Shutdown, BeginOnDrop) {
+        let signal = Shutdown::new();
+        (signal.clone(), BeginOnDrop(signal))
+    }
+
+    /// Returns the result of a future; `None` if the signal is sent first.
+    pub async fn unless_begun<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            result = work => Some(result),
+            () = self.begun() => None,
+        }
     }
 
     /// Sends the signal. A second call has no effect.

@@ -2,11 +2,12 @@
 
 import json
 import random
-import threading
 import time
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
 
 import pyarrow as pa
 import pytest
@@ -17,6 +18,7 @@ import strandline as sl
 from support.seaweed import FIRST_KEY, SECOND_KEY, Seaweed, as_config
 from support.store_proxy import Fault, StoreProxy, store_proxy
 from support.topics import at
+from support.waiting import until
 
 TOPIC = "flights"
 #: Each record has about 64 KiB, so a segment has 16.
@@ -57,13 +59,6 @@ def cluster(proxy: StoreProxy, s3: Seaweed, tmp_path: Path) -> Iterator[sl.Clust
         cluster.create_topic(TOPIC, config=CONFIGS)
         yield cluster
         proxy.recover()
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline, pause = time.monotonic() + 60, threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, f"waited 60 s until {what}"
-        pause.wait(0.05)
 
 
 def send(cluster: sl.Cluster, numbers: range) -> None:
@@ -174,3 +169,66 @@ def test_wrong_options_are_refused_without_their_secrets(
             with pytest.raises(sl.errors.InvalidRequestError, match=f"{key}: .*{reason}") as refused:
                 cluster.admin().alter_configs(**resource, set={key: value})
             assert "secret" not in str(refused.value).replace("aws_secret_access_key", "")
+
+
+def test_a_queue_gets_new_records_while_the_store_holds_up_old_ones(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+    send(cluster, range(40))
+    until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
+    proxy.fail(Fault.HANGS)
+    cluster.admin().alter_configs(all_brokers=True, set={"remote.fetch.max.wait.ms": 20_000})
+    cluster.create_topic("live")
+    with cluster.producer() as producer:
+        producer.send("live", "new")
+    topics: list[str] = []
+    began = time.monotonic()
+    cluster.queue(TOPIC, "live", group_id="workers", idle_timeout=1).run(lambda job: topics.append(job.topic))
+    assert proxy.faults[Fault.HANGS] > 0
+    assert topics == ["live"]
+    assert time.monotonic() - began < 15
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_broker_ends_while_a_table_waits_for_old_records(cluster: sl.Cluster, proxy: StoreProxy, end: str) -> None:
+    cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
+    send(cluster, range(40))
+    until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
+    proxy.choose = lambda _method, path: Fault.HANGS if "/0/00000000" in path else Fault.NONE
+    cluster.admin().alter_configs(topic=TOPIC, set={"iceberg.mode": "json"})
+    until("the table needs old records", lambda: proxy.faults[Fault.HANGS])
+    began = time.monotonic()
+    getattr(cluster.brokers[0], end)()
+    assert time.monotonic() - began < 15
+
+
+def test_no_reader_takes_the_empty_response_of_a_slow_store_for_the_end(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+    cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
+    cluster.admin().alter_configs(all_brokers=True, set={"remote.fetch.max.wait.ms": 1})
+    send(cluster, range(40))
+    until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
+    proxy.choose, proxy.delay = lambda _method, path: Fault.SLOW if "/0/00000000" in path else Fault.NONE, 0.05
+
+    def from_console(client: sl.Client, path: str) -> dict[str, Any]:
+        with client.console() as console, urlopen(f"{console.url}api/topics/{TOPIC}/{path}") as response:
+            return json.load(response)
+
+    def in_table(client: sl.Client) -> int:
+        client.admin().alter_configs(topic=TOPIC, set={"iceberg.mode": "json"})
+        until("the table has its first rows", lambda: table(cluster).num_rows)
+        return table(cluster).num_rows
+
+    readers: dict[str, Callable[[sl.Client], int]] = {
+        "scan": lambda client: client.topic(TOPIC).scan(columns=["key"]).to_pyarrow().num_rows,
+        "count": lambda client: client.admin().count_records({(TOPIC, 0): (0, 40)})[TOPIC, 0],
+        "consumer": lambda client: len(list(client.consumer(TOPIC, stop_at_end=True, auto_offset_reset="earliest"))),
+        "search": lambda client: len(from_console(client, "records?text=number&limit=100")["records"]),
+        "record": lambda client: 40 - from_console(client, "record?partition=0&offset=0")["offset"],
+        "table": in_table,
+    }
+    found = {}
+    for name, reader in readers.items():
+        # The cache is empty again.
+        cluster.brokers[0].stop()
+        cluster.brokers[0].start()
+        with sl.connect(cluster.bootstrap_servers) as client:
+            found[name] = reader(client)
+    assert found == dict.fromkeys(readers, 40)

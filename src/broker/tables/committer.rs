@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::DataType;
+use tokio::runtime::Handle;
 
-use super::fill::{Columns, Files, Filled, Filling, Values, WaitingTask};
+use super::fill::{Columns, Files, Filled, Filling, Uploads, Values};
 use super::folder::{Folder, Result, TableError};
 use super::source::{Reached, Readable};
 use super::table::{Change, Table, commit_name};
@@ -117,8 +118,9 @@ impl TopicTables {
         });
         let epochs: BTreeMap<_, _> =
             waiting.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
-        let (task, _waiting) = WaitingTask::current();
-        let filling = Filling { values, table: files(&self.table), bad, task };
+        let (stop, _guard) = Shutdown::scoped();
+        let uploads = Uploads { runtime: Handle::current(), stop };
+        let filling = Filling { values, table: files(&self.table), bad, uploads };
         let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
         let Filled { table: files, bad: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();

@@ -13,7 +13,6 @@ use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray};
 use arrow_schema::{ArrowError, DataType, Schema as ArrowSchema};
 use arrow_select::filter::{filter, filter_record_batch};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 
 use super::folder::{Folder, Result, TableError};
 use super::source::Readable;
@@ -22,6 +21,7 @@ use crate::arrow::scan::{Position, Scan, ScanOptions};
 use crate::arrow::schema::{Binary, Column, Inferred, OnError, Shape};
 use crate::arrow::schema_values::catalog::ValueSchemas;
 use crate::common::ids::Offset;
+use crate::common::shutdown::Shutdown;
 use crate::iceberg::data::{DataWriter, Written};
 use crate::iceberg::fields::FieldColumns;
 use crate::iceberg::manifest::DataFile;
@@ -55,27 +55,15 @@ pub(super) struct Columns {
     pub(super) fields: FieldColumns,
 }
 
-/// The task that waits for the thread. It ends when the broker stops or is killed, and the thread must then end too.
-pub(super) struct WaitingTask {
-    runtime: Handle,
-    alive: watch::Sender<()>,
+/// Runs the uploads of the thread until a signal is sent. The store may not respond for minutes.
+pub(super) struct Uploads {
+    pub(super) runtime: Handle,
+    pub(super) stop: Shutdown,
 }
 
-impl WaitingTask {
-    /// Returns the current task, and a guard that it keeps while it waits.
-    pub(super) fn current() -> (WaitingTask, watch::Receiver<()>) {
-        let (alive, guard) = watch::channel(());
-        (WaitingTask { runtime: Handle::current(), alive }, guard)
-    }
-
-    /// Blocks until a request to the store has ended, or the task.
-    fn run(&self, request: impl Future<Output = Result<()>>) -> Result<()> {
-        self.runtime.block_on(async {
-            tokio::select! {
-                result = request => result,
-                () = self.alive.closed() => Err(TableError::Stopping),
-            }
-        })
+impl Uploads {
+    fn run(&self, upload: impl Future<Output = Result<()>>) -> Result<()> {
+        self.runtime.block_on(self.stop.unless_begun(upload)).ok_or(TableError::Stopping)?
     }
 }
 
@@ -105,7 +93,7 @@ impl Files {
     }
 
     /// Writes rows. Columns are given by their ids, or by the names of fields of the value, with their types.
-    fn write(&mut self, known: Vec<(i32, ArrayRef)>, fields: Vec<OfField<'_>>, task: &WaitingTask) -> Result<()> {
+    fn write(&mut self, known: Vec<(i32, ArrayRef)>, fields: Vec<OfField<'_>>, uploads: &Uploads) -> Result<()> {
         let rows = known.iter().map(|(_, column)| column.len()).next().unwrap_or_default();
         let before = self.columns.ids;
         let Columns { schema, ids, fields: by_name } = &mut self.columns;
@@ -117,26 +105,26 @@ impl Files {
         *ids = next.last;
         if *ids != before || kinds != *schema {
             // The files so far have the columns so far.
-            self.finish(task)?;
+            self.finish(uploads)?;
         }
         let (schema, by) = (&self.columns.schema, self.by);
         let writer = self.writer.get_or_insert_with(|| DataWriter::new(schema.clone(), by, FULL));
         writer.write(&found, rows)?;
         let done = writer.take_done();
-        self.upload(done, task)
+        self.upload(done, uploads)
     }
 
     /// Completes all files.
-    fn finish(&mut self, task: &WaitingTask) -> Result<()> {
+    fn finish(&mut self, uploads: &Uploads) -> Result<()> {
         let done = self.writer.take().map(DataWriter::finish).transpose()?;
-        self.upload(done.unwrap_or_default(), task)
+        self.upload(done.unwrap_or_default(), uploads)
     }
 
-    fn upload(&mut self, files: Vec<Written>, task: &WaitingTask) -> Result<()> {
+    fn upload(&mut self, files: Vec<Written>, uploads: &Uploads) -> Result<()> {
         for Written { bytes, mut file } in files {
             let name = format!("data/{}-{}.parquet", self.name, self.files.len());
             file.path = self.folder.url_of(&name);
-            task.run(self.folder.put(&name, bytes))?;
+            uploads.run(self.folder.put(&name, bytes))?;
             self.files.push(file);
         }
         Ok(())
@@ -153,7 +141,7 @@ pub(super) struct Filling {
     /// The table of the topic, and that of the records that cannot be read, with the next offset of each partition.
     pub(super) table: Files,
     pub(super) bad: Option<(Files, BTreeMap<i32, Offset>)>,
-    pub(super) task: WaitingTask,
+    pub(super) uploads: Uploads,
 }
 
 /// The files of a commit.
@@ -181,10 +169,10 @@ impl Filling {
             offsets.insert(partition.range.partition, next);
             is_full = !last;
         }
-        self.table.finish(&self.task)?;
+        self.table.finish(&self.uploads)?;
         let mut bad = self.bad.map(|(files, _)| files);
         if let Some(bad) = &mut bad {
-            bad.finish(&self.task)?;
+            bad.finish(&self.uploads)?;
         }
         Ok(Filled { table: self.table, bad, offsets, is_full })
     }
@@ -220,7 +208,7 @@ impl Filling {
             let mut reader = if sample.is_some() { scan.reader_of_all() } else { scan.reader() };
             let mut must_infer = attempts == 0 && shape.json.as_ref().is_some_and(|json| json.fields().is_empty());
             loop {
-                if self.task.alive.is_closed() {
+                if self.uploads.stop.has_begun() {
                     return Err(TableError::Stopping);
                 }
                 let next = if must_infer { Err(ScanError::Outgrown) } else { reader.next_batch() };
@@ -296,7 +284,7 @@ impl Filling {
                 _ => known.extend(self.table.own(name).map(|id| (id, array.clone()))),
             }
         }
-        self.table.write(known, fields, &self.task)
+        self.table.write(known, fields, &self.uploads)
     }
 
     /// Writes the records of a scan to the table of records that cannot be read. Returns the offset after them.
@@ -346,7 +334,7 @@ impl Filling {
         if is_new.true_count() == 0 {
             return Ok(());
         }
-        files.write(known, fields, &self.task)
+        files.write(known, fields, &self.uploads)
     }
 }
 

@@ -42,6 +42,7 @@ use crate::common::clock::Turn;
 use crate::common::ids::{NodeId, Timestamp, Uuid};
 use crate::common::metrics::samples::Samples;
 use crate::common::metrics::table::Metric;
+use crate::common::shutdown::Shutdown;
 use crate::config::value::Password;
 use crate::config::{Key, Values, broker as broker_key, topic as key};
 use crate::iceberg::metadata::Partitioning;
@@ -216,11 +217,8 @@ impl Tables {
             let led = self.partitions.metadata.read(|image| self.led_in(image, image.topic_by_id(id)?));
             let Some(led) = led else { break };
             let began = self.node.clock.now();
-            let advanced = tokio::select! {
-                advanced = self.advance(&led, &mut table) => advanced,
-                // The store may not respond for minutes. The next committer deletes what this one leaves.
-                () = self.node.shutdown.begun() => return,
-            };
+            // The store may not respond for minutes. The next committer deletes what this one leaves.
+            let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
             let next = match advanced {
                 Ok(true) => continue,
                 Ok(false) => {
@@ -251,9 +249,11 @@ impl Tables {
         let Some(store) = &self.store else { return Ok(false) };
         let _slot = self.slots.acquire().await.map_err(|_| TableError::Stopping)?;
         let now = self.node.clock.now();
+        // Other brokers may not respond, and this one does not while it stops.
+        let (stop, _guard) = Shutdown::scoped();
         let values = match led.mode.as_str() {
             "json" => ValueColumns::Json,
-            "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas().await?),
+            "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
             _ => ValueColumns::Bytes,
         };
         let tables = match tables {
@@ -266,7 +266,7 @@ impl Tables {
                 tables.insert(TopicTables::new(table, bad, now).await?)
             }
         };
-        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached()).await?;
+        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached(), &stop).await?;
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
         tables.send_outside(self, &led.name).await;
         Ok(is_full)

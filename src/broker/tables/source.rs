@@ -14,6 +14,7 @@ use crate::client::config::{Backoff, NetworkConfig};
 use crate::client::network::Network;
 use crate::client::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use crate::common::shutdown::Shutdown;
 
 /// The delays of the client for other brokers.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
@@ -75,13 +76,14 @@ impl Source for OnePartition {
 
 impl Tables {
     /// Returns the partitions of a topic, whose leaders are given in their order. Those without a leader are left out. The
-    /// next records to read are at the offsets in `next`.
+    /// next records to read are at the offsets in `next`. Reads from other brokers fail after `stop`.
     pub(super) async fn partitions_of(
         &self,
         topic: &str,
         id: Uuid,
         leaders: &[NodeId],
         next: &BTreeMap<i32, Reached>,
+        stop: &Shutdown,
     ) -> Result<Vec<Readable>> {
         let mut readable = Vec::with_capacity(leaders.len());
         let mut others = Vec::new();
@@ -112,7 +114,7 @@ impl Tables {
             return Ok(readable);
         }
         let (network, within) = (self.network(), self.node.request_timeout());
-        let remote: SharedSource = Arc::new(FetchSource::new(network.clone(), topic, within).with_id(id));
+        let remote: SharedSource = Arc::new(FetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
         let ends = async {
             let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
             let starts = list_offsets(&network, &at(EARLIEST), false, within).await?;
@@ -138,7 +140,7 @@ impl Tables {
     }
 
     /// Returns the schemas in the topic of the registry.
-    pub(super) async fn schemas(&self) -> Result<Arc<ValueSchemas>> {
+    pub(super) async fn schemas(&self, stop: &Shutdown) -> Result<Arc<ValueSchemas>> {
         let topic = self.partitions.metadata.read(|image| {
             let topic = image.topic(SCHEMAS_TOPIC)?;
             Some((topic.id, topic.partitions.iter().map(|partition| partition.leader).collect::<Vec<_>>()))
@@ -146,7 +148,8 @@ impl Tables {
         let source: SharedSource = match topic {
             None => Arc::new(LogSource::new(SCHEMAS_TOPIC, [].into())),
             Some((id, leaders)) => {
-                match self.partitions_of(SCHEMAS_TOPIC, id, &leaders, &BTreeMap::new()).await?.into_iter().next() {
+                match self.partitions_of(SCHEMAS_TOPIC, id, &leaders, &BTreeMap::new(), stop).await?.into_iter().next()
+                {
                     Some(partition) => partition.source,
                     None => return Err(TableError::Partition(0, "the topic _schemas has no partition")),
                 }

@@ -22,10 +22,9 @@ pub(super) fn spawn<T: Clone + Send + 'static>(
 ) -> Loading<T> {
     let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
     shutdown.spawn(async move {
-        tokio::select! {
+        if let Some(read) = stop.unless_begun(read).await {
             // Its readers may be gone.
-            read = read => drop(sender.send(read)),
-            () = stop.begun() => {}
+            let _ = sender.send(read);
         }
     });
     async move { receiver.await.unwrap_or_else(|_| Err(stopping().into())).map_err(Arc::new) }.boxed().shared()

@@ -84,7 +84,7 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
             deadline = time.monotonic() + 40
             commands = [
                 "s3tables.bucket -create -name warehouse -account admin",
-                f"s3.configure -user second -access_key {SECOND_KEY} -secret_key {SECOND_KEY * 2} -actions Admin -apply",
+                f"s3.configure -user two -access_key {SECOND_KEY} -secret_key {SECOND_KEY * 2} -actions Admin -apply",
                 "s3.bucket.create -name bucket",
                 "s3.bucket.list\n",
             ]
