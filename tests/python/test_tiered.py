@@ -246,3 +246,49 @@ def test_a_fork_reads_the_old_segments_of_its_original(cluster: sl.Cluster) -> N
             settle(one)
         assert keys(fork, "flights") == list(range(131))
     assert keys(cluster, "flights") == list(range(130))
+
+
+def test_copying_ends_first_and_then_the_store_is_emptied(cluster: sl.Cluster, store: Path) -> None:
+    def objects() -> int:
+        return sum(path.is_file() for path in store.glob("*/flights-*/0/*"))
+
+    cluster.create_topic("flights", **TIERED)
+    fill(cluster, "flights")
+    settle(cluster)
+    copied, first_local, admin = objects(), local_segments(cluster, "flights")[0], cluster.admin()
+    admin.alter_configs(topic="flights", set={"remote.log.copy.disable": True}, delete=["local.retention.bytes"])
+    fill(cluster, "flights", 40, first=100)
+    settle(cluster)
+    assert (objects(), keys(cluster, "flights")) == (copied, list(range(140)))
+    with pytest.raises(sl.errors.InvalidConfigError, match=r"remote\.log\.delete\.on\.disable"):
+        admin.alter_configs(topic="flights", set={"remote.storage.enable": False})
+    admin.alter_configs(topic="flights", set={"remote.storage.enable": False, "remote.log.delete.on.disable": True})
+    settle(cluster)
+    assert (objects(), keys(cluster, "flights")) == (0, list(range(first_local, 140)))
+
+
+def test_a_scan_of_a_data_dir_has_the_records_on_that_disk(tmp_path: Path, store: Path) -> None:
+    with sl.Cluster(tmp_path / "data", clock="manual", **settings(store)) as cluster:
+        cluster.create_topic("flights", **TIERED)
+        fill(cluster, "flights")
+        settle(cluster)
+        first = local_segments(cluster, "flights")[0]
+    topic = sl.open_log(tmp_path / "data").topic("flights")
+    assert topic.ranges == {0: (first, 100)}
+    assert topic.scan().to_pyarrow()["offset"].to_pylist() == list(range(first, 100))
+
+
+def test_a_dead_letter_has_the_value_of_an_old_record(cluster: sl.Cluster) -> None:
+    cluster.create_topic("flights", **TIERED)
+    cluster.create_topic("dlq.flights", config={"errors.deadletterqueue.group.enable": True})
+    fill(cluster, "flights")
+    settle(cluster)
+    configs = {"errors.deadletterqueue.topic.name": "dlq.flights", "errors.deadletterqueue.copy.record.enable": True}
+    cluster.admin().alter_configs(group="workers", set=configs)
+    with cluster.queue("flights", group_id="workers") as queue:
+        for job in queue:
+            job.reject()
+            break
+    with cluster.consumer("dlq.flights", auto_offset_reset="earliest") as consumer:
+        (letter,) = consumer.poll(timeout=30)
+    assert (letter.key, letter.value) == (b"0", VALUE)

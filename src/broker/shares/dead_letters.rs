@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::SharePartitions;
 use super::led::LedShare;
+use crate::broker::tiered::Wanted;
 use crate::common::ids::{NodeId, Offset};
 use crate::config::{Values, share, topic as topic_key};
 use crate::coordinator::share::partition::DeadLetters;
@@ -68,7 +69,9 @@ impl SharePartitions {
             let copies_this = copies && values.get(share::DEAD_LETTER_COPY);
             let buried = async {
                 let grave = self.grave(&name, led.key.partition).await?;
-                let (batch, after) = self.letters(led, DeadLetters { first: next, ..letters }, copies_this)?;
+                let letters = DeadLetters { first: next, last: letters.last.min(next + MOST - 1), ..letters };
+                let originals = if copies_this { Some(self.originals(led, letters).await?) } else { None };
+                let (batch, after) = self.letters(led, letters, originals)?;
                 self.produce(&grave, batch).await.map_err(Obstacle::Failed)?;
                 Ok(after)
             };
@@ -139,8 +142,27 @@ impl SharePartitions {
         })
     }
 
-    /// Returns a batch with the first of these dead letters, and the offset of the next record.
-    fn letters(&self, led: &LedShare, letters: DeadLetters, copies: bool) -> Result<(Bytes, Offset), Obstacle> {
+    /// Returns batches with the first of these records, from the log or from the object store.
+    async fn originals(&self, led: &LedShare, DeadLetters { first, last, .. }: DeadLetters) -> Result<Bytes, Obstacle> {
+        let Some(old_segments) = self.partitions.old_segments.as_ref().filter(|_| led.partition.is_remote(first))
+        else {
+            let read = led.partition.log_reader().read(first, FULL, last + 1, true);
+            return read.map(|read| read.records).map_err(|_| Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
+        };
+        let wanted = Wanted { offset: first, max_bytes: FULL, read_committed: false };
+        let found = old_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
+        // There are none if the store is slow.
+        Some(found.records).filter(|records| !records.is_empty()).ok_or(Obstacle::Failed(ErrorCode::REQUEST_TIMED_OUT))
+    }
+
+    /// Returns a batch with the first of these dead letters, and the offset of the next record. Keys and values are copied
+    /// from the `originals`.
+    fn letters(
+        &self,
+        led: &LedShare,
+        letters: DeadLetters,
+        originals: Option<Bytes>,
+    ) -> Result<(Bytes, Offset), Obstacle> {
         let DeadLetters { first, last, count, is_rejected } = letters;
         let message = match is_rejected {
             true => "Offset rejected by client.",
@@ -165,17 +187,12 @@ impl SharePartitions {
             builder.append(now, key, value, headers);
             builder.estimated_size() >= FULL
         };
-        let end = last.min(first + MOST - 1);
-        if copies {
-            let reader = led.partition.log_reader();
-            let read = reader
-                .read(first, FULL, end + 1, true)
-                .map_err(|_| Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR))?;
-            'read: for batch in batches(&read.records).map_while(Result::ok) {
+        if let Some(originals) = &originals {
+            'read: for batch in batches(originals).map_while(Result::ok) {
                 let Ok(body) = batch.body(MAX_BATCH) else { break };
                 for record in body.iter().map_while(Result::ok).filter(|record| record.offset >= first) {
                     // Offsets without a record have no dead letter.
-                    if record.offset > end {
+                    if record.offset > last {
                         break 'read;
                     }
                     next = record.offset + 1;
@@ -185,7 +202,7 @@ impl SharePartitions {
                 }
             }
         }
-        while next == first || (!copies && next <= end) {
+        while next == first || (originals.is_none() && next <= last) {
             // Without a copy, or if retention has deleted the record.
             next += 1;
             if add(next - 1, None, None) {
