@@ -17,10 +17,18 @@
 //! returns OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE before version 5), because otherwise the offset could go
 //! backwards. Every replica answers requests with replica id -2, Kafka's own for debugging, as it answers a follower's.
 //! A client can thus read the log end offset of each replica.
+//!
+//! A request waits for the object store for its own timeout (version 10), or for `remote.list.offsets.request.timeout.ms`.
+//! Partitions that still need the store then have REQUEST_TIMED_OUT.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
 
 use super::{Context, Outcome, read_error_code};
 use crate::broker::partitions::Partitions;
 use crate::broker::tiered::OldSegments;
+use crate::config::broker as key;
 use crate::log::TimestampOffset;
 use crate::protocol::ErrorCode;
 use crate::protocol::messages::list_offsets::{
@@ -31,6 +39,8 @@ use crate::replica::Partition;
 
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;
+/// How many partitions are looked up at the same time if there is an object store, whose requests take long.
+const AT_ONCE: usize = 16;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -44,31 +54,40 @@ pub(super) async fn handle(
     context: &Context,
     request: ListOffsetsRequest,
 ) -> Outcome<ListOffsetsResponse> {
+    let reader = match request.replica_id {
+        0.. => Reader::Replica,
+        DEBUGGING => Reader::Anyone,
+        _ if request.isolation_level == 1 => Reader::Committed,
+        _ => Reader::Uncommitted,
+    };
+    let timeout = match request.timeout_ms {
+        1.. => request.timeout_ms.into(),
+        _ => partitions.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS),
+    };
+    let deadline = partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout.unsigned_abs());
+    let at_once = if partitions.old_segments.is_some() { AT_ONCE } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
-        for requested in topic.partitions {
-            let index = requested.partition_index;
-            let reader = match request.replica_id {
-                0.. => Reader::Replica,
-                DEBUGGING => Reader::Anyone,
-                _ if request.isolation_level == 1 => Reader::Committed,
-                _ => Reader::Uncommitted,
-            };
-            let answer = look_up(partitions, context, &topic.name, requested, reader).await;
-            results.push(match answer {
-                Ok(found) => ListOffsetsPartitionResponse {
-                    partition_index: index,
-                    timestamp: found.timestamp,
-                    offset: found.offset,
-                    // Before version 4 the response has no field for it.
-                    leader_epoch: if context.version >= 4 { found.leader_epoch } else { -1 },
-                    ..Default::default()
-                },
-                Err(code) => {
-                    ListOffsetsPartitionResponse { partition_index: index, error_code: code, ..Default::default() }
+        for group in topic.partitions.chunks(at_once) {
+            let look = |requested| look_up(partitions, context, &topic.name, requested, reader, deadline);
+            let answers = join_all(group.iter().map(look)).await;
+            results.extend(group.iter().zip(answers).map(|(requested, answer)| {
+                let partition_index = requested.partition_index;
+                match answer {
+                    Ok(found) => ListOffsetsPartitionResponse {
+                        partition_index,
+                        timestamp: found.timestamp,
+                        offset: found.offset,
+                        // Before version 4 the response has no field for it.
+                        leader_epoch: if context.version >= 4 { found.leader_epoch } else { -1 },
+                        ..Default::default()
+                    },
+                    Err(error_code) => {
+                        ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() }
+                    }
                 }
-            });
+            }));
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions: results });
     }
@@ -92,8 +111,9 @@ async fn look_up(
     partitions: &Partitions,
     context: &Context,
     topic: &str,
-    requested: ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     reader: Reader,
+    deadline: Duration,
 ) -> Result<TimestampOffset, ErrorCode> {
     let none = TimestampOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
     // A special timestamp of a later version is invalid in an earlier one.
@@ -138,7 +158,7 @@ async fn look_up(
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
             let Some(old_segments) = partitions.old_segments.as_ref().filter(|_| is_tiered) else { return Ok(none) };
-            let copied = old_segments.copied_to(&partition).await?;
+            let copied = old_segments.copied_to(&partition, deadline).await?;
             Ok(match (requested.timestamp, copied) {
                 (LATEST_TIERED, Some((end, leader_epoch))) => {
                     TimestampOffset { timestamp: -1, offset: end - 1, leader_epoch }
@@ -150,7 +170,7 @@ async fn look_up(
         MAX_TIMESTAMP => {
             let here = partition.offset_of_max_timestamp().map_err(read_error_code)?;
             let old = match remote(partitions, &partition) {
-                Some(old_segments) => old_segments.largest_timestamp(&partition).await?,
+                Some(old_segments) => old_segments.largest_timestamp(&partition, deadline).await?,
                 None => None,
             };
             // The first one wins if both are equal.
@@ -160,7 +180,7 @@ async fn look_up(
         }
         timestamp => {
             let old = match remote(partitions, &partition) {
-                Some(old_segments) => old_segments.find_time(&partition, timestamp).await?,
+                Some(old_segments) => old_segments.find_time(&partition, timestamp, deadline).await?,
                 None => None,
             };
             match old {

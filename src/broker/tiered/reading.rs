@@ -120,34 +120,34 @@ impl OldSegments {
     async fn for_list_offsets<T>(
         &self,
         partition: &Partition,
+        deadline: Duration,
         look: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, StoreError>,
     ) -> Result<T, ErrorCode> {
-        let patience = self.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS);
         let found = async {
             let state = self.states.get(partition, |_| true).await?;
             look(RemoteLog { state: &state, reader: &self.cache }).await
         };
         tokio::select! {
+            biased;
             found = found => found.map_err(|error| {
                 tracing::warn!(partition = %partition.id(), %error, "could not look up an offset in the object store");
                 ErrorCode::KAFKA_STORAGE_ERROR
             }),
-            () = self.node.socket_clock.sleep(Duration::from_millis(u64::try_from(patience).unwrap_or(0))) => {
-                Err(ErrorCode::REQUEST_TIMED_OUT)
-            }
+            () = self.node.socket_clock.sleep_until(deadline) => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
     }
 
     /// Returns the first record in the store at or after `timestamp`.
     ///
     /// # Errors
-    /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT.
+    /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT at the `deadline` on the clock of sockets.
     pub(in crate::broker) async fn find_time(
         &self,
         partition: &Partition,
         timestamp: Timestamp,
+        deadline: Duration,
     ) -> Result<Option<TimestampOffset>, ErrorCode> {
-        self.for_list_offsets(partition, async |log| log.find_time(timestamp).await).await
+        self.for_list_offsets(partition, deadline, async |log| log.find_time(timestamp).await).await
     }
 
     /// Returns the first record with the largest timestamp in the store.
@@ -157,16 +157,21 @@ impl OldSegments {
     pub(in crate::broker) async fn largest_timestamp(
         &self,
         partition: &Partition,
+        deadline: Duration,
     ) -> Result<Option<TimestampOffset>, ErrorCode> {
-        self.for_list_offsets(partition, async |log| log.largest_timestamp().await).await
+        self.for_list_offsets(partition, deadline, async |log| log.largest_timestamp().await).await
     }
 
     /// Returns the offset after the last record in the store, and the epoch of that record; `None` if there is none.
     ///
     /// # Errors
     /// As [`OldSegments::find_time`].
-    pub(in crate::broker) async fn copied_to(&self, partition: &Partition) -> Result<Option<(Offset, i32)>, ErrorCode> {
+    pub(in crate::broker) async fn copied_to(
+        &self,
+        partition: &Partition,
+        deadline: Duration,
+    ) -> Result<Option<(Offset, i32)>, ErrorCode> {
         let end = async |log: RemoteLog<'_>| Ok(log.state.end().map(|end| (end, log.state.epoch_of(end - 1))));
-        self.for_list_offsets(partition, end).await
+        self.for_list_offsets(partition, deadline, end).await
     }
 }

@@ -21,9 +21,11 @@ use crate::tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
 pub(super) struct Starts {
     /// The starts that were read, each for one leader epoch.
     found: HashMap<Key, (LeaderEpoch, Option<LogStart>)>,
-    /// The reads in progress, each with the time until which requests wait for it.
-    pending: HashMap<(Key, LeaderEpoch), (Duration, Loading<Option<LogStart>>)>,
+    pending: HashMap<(Key, LeaderEpoch), Pending>,
 }
+
+/// A read in progress, with the time until which requests wait for it.
+type Pending = (Duration, Loading<Option<LogStart>>);
 
 impl Starts {
     /// Forgets the partitions of a deleted topic.

@@ -25,12 +25,15 @@ use crate::metadata::records::BrokerEndpoint;
 use crate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use crate::protocol::messages::delete_topics::DeleteTopicsRequest;
 use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use crate::protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 use crate::record::{BatchBuilder, BatchOptions, batches};
 use crate::store::Store;
 use crate::store::faulty::{Fate, FaultyStore};
 
 const NOW: i64 = 1_700_000_000_000;
+/// The property of a broker in tests that wait until it gives up on the store.
+const IMPATIENT: (&str, &str) = ("remote.fetch.max.wait.ms", "100");
 
 /// A broker whose disk and store outlive it.
 struct World {
@@ -154,6 +157,16 @@ impl World {
         offsets
     }
 
+    /// Returns what ListOffsets finds for this timestamp in each of these topics.
+    async fn list_offsets(&self, topics: &[&str], timestamp: i64, timeout_ms: i32) -> Vec<(ErrorCode, i64)> {
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
+        let topic = |name: &&str| ListOffsetsTopic { name: (*name).into(), partitions: partitions.clone() };
+        let topics = topics.iter().map(topic).collect();
+        let request = ListOffsetsRequest { replica_id: -1, topics, timeout_ms, ..Default::default() };
+        let found = self.call(&request, 10).await.topics.into_iter().flat_map(|topic| topic.partitions);
+        found.map(|found| (found.error_code, found.offset)).collect()
+    }
+
     async fn names(&self) -> BTreeSet<String> {
         let found: Vec<_> = self.objects.list(None).try_collect().await.unwrap();
         found.iter().map(|meta| meta.location.to_string()).collect()
@@ -180,7 +193,7 @@ async fn open(
         ("offsets.topic.num.partitions", "1"),
         ("remote.log.storage.system.enable", "true"),
         ("object.store.url", "memory://"),
-        ("remote.fetch.max.wait.ms", "100"),
+        ("remote.fetch.max.wait.ms", "600000"),
     ];
     let url = properties.iter().find(|(name, _)| *name == "object.store.url").map_or("faulty", |(_, url)| *url);
     let options = BrokerOptions {
@@ -239,7 +252,7 @@ async fn a_broker_that_is_killed_at_any_request_to_the_store_loses_nothing() {
 
 #[tokio::test]
 async fn an_absent_store_costs_no_record_and_delays_only_old_ones() {
-    let mut world = World::new().await;
+    let mut world = World::with(&[IMPATIENT]).await;
     world.produce(8).await;
     world.work().await;
     assert_eq!(world.local_start().await, 6);
@@ -286,7 +299,7 @@ async fn a_single_broker_that_lost_a_log_continues_behind_the_store() {
 
 #[tokio::test]
 async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
-    let mut world = World::with(&[("object.store.url", "file:///store")]).await;
+    let mut world = World::with(&[("object.store.url", "file:///store"), IMPATIENT]).await;
     world.produce(20).await;
     world.work().await;
     assert_eq!(world.read(0).await, (0..20).collect::<Vec<_>>());
@@ -294,9 +307,10 @@ async fn a_folder_that_is_too_slow_for_a_consumer_is_read_through_the_cache() {
     let mut fates = [Fate::Hangs, Fate::Works].into_iter();
     world.store.set(move |_, _| fates.next().unwrap_or(Fate::Refused));
     assert!(world.fetch(0).await.records.unwrap().is_empty());
+    // The first segment has three records.
+    world.next = 3;
     for _ in 0..2 {
-        let data = world.fetch(0).await;
-        assert_eq!((data.error_code, data.records.unwrap().is_empty()), (ErrorCode::NONE, false));
+        assert_eq!(world.read(0).await, [0, 1, 2]);
     }
 }
 
@@ -362,4 +376,29 @@ async fn a_limit_slows_copies_down() {
     world.clock.advance(Duration::from_secs(10));
     world.clock.settled().await;
     assert_eq!(world.segments().await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_limit_slows_reads_down() {
+    let mut world = World::with(&[("remote.log.manager.fetch.max.bytes.per.second", "10000")]).await;
+    world.produce(8).await;
+    world.work().await;
+    let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
+    assert!(has_records(0).await);
+    assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only old records are limited");
+    world.clock.advance(Duration::from_secs(100));
+    assert!(has_records(3).await);
+}
+
+#[tokio::test]
+async fn the_largest_timestamp_may_be_in_the_store() {
+    let mut world = World::new().await;
+    world.produce(4).await;
+    world.next = world.append("flights", NOW + 1_000).await + 1;
+    world.produce(6).await;
+    world.work().await;
+    assert!(world.local_start().await > 4);
+    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, 4)]);
+    let newest = world.append("flights", NOW + 1_001).await;
+    assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
 }

@@ -4,18 +4,26 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::{NOW, World};
+use super::{IMPATIENT, NOW, World};
+use crate::broker::tiered::WAIT_WITH_OTHERS;
+use crate::common::clock::SystemClock;
 use crate::protocol::ErrorCode;
 use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use crate::record::batches;
 use crate::store::faulty::Fate;
 
-/// A broker that would wait for the store longer than a test does.
-const PATIENT: &[(&str, &str)] = &[("remote.fetch.max.wait.ms", "600000")];
+/// Returns the result of work; `None` if it takes longer than the limit.
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let clock = SystemClock::shared();
+    tokio::select! {
+        result = work => Some(result),
+        () = clock.sleep(limit) => None,
+    }
+}
 
 /// Returns the result of work that must not wait for the store.
 async fn soon<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(20), work).await.expect("it waits for the store")
+    within(Duration::from_secs(20), work).await.expect("it waits for the store")
 }
 
 /// Returns a world in which the first records of `flights` are only in the store, and `live` is not tiered.
@@ -40,12 +48,22 @@ async fn fetch(world: &World, topics: &[&str], max_bytes: i32) -> Vec<(ErrorCode
         .collect()
 }
 
+/// Repeats a fetch of `flights` until it has this result, as a consumer does.
+async fn fetch_until(world: &World, expected: (ErrorCode, bool)) {
+    soon(async {
+        while fetch(world, &["flights"], 1 << 20).await != [expected] {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
 const EMPTY: (ErrorCode, bool) = (ErrorCode::NONE, false);
 const RECORDS: (ErrorCode, bool) = (ErrorCode::NONE, true);
 
 #[tokio::test]
 async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
-    let world = with_old_records(PATIENT).await;
+    let world = with_old_records(&[]).await;
     world.append("live", NOW).await;
     world.store.set(|_, _| Fate::Hangs);
     // With the smaller limit, the old records could fill the response.
@@ -57,7 +75,7 @@ async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
 
 #[tokio::test]
 async fn a_new_record_ends_the_wait_for_old_ones() {
-    let world = with_old_records(PATIENT).await;
+    let world = with_old_records(&[]).await;
     let (requested, mut requests) = mpsc::unbounded_channel();
     world.store.set(move |_, _| {
         requested.send(()).unwrap();
@@ -71,8 +89,18 @@ async fn a_new_record_ends_the_wait_for_old_ones() {
 }
 
 #[tokio::test]
+async fn a_fetch_without_other_records_waits_for_old_ones() {
+    let world = with_old_records(&[]).await;
+    world.store.set(|_, _| Fate::Waits);
+    let mut fetching = std::pin::pin!(fetch(&world, &["flights", "live"], 50 << 20));
+    assert_eq!(within(4 * WAIT_WITH_OTHERS, &mut fetching).await, None);
+    world.store.release();
+    assert_eq!(fetching.await, [RECORDS, EMPTY]);
+}
+
+#[tokio::test]
 async fn old_records_that_were_read_do_not_wait_for_others() {
-    let world = with_old_records(PATIENT).await;
+    let world = with_old_records(&[]).await;
     world.create("trains").await;
     for _ in 0..8 {
         world.append("trains", NOW).await;
@@ -84,18 +112,18 @@ async fn old_records_that_were_read_do_not_wait_for_others() {
 
 #[tokio::test]
 async fn the_state_of_a_partition_is_read_although_no_fetch_waits_for_it() {
-    let mut world = with_old_records(&[]).await;
+    let mut world = with_old_records(&[IMPATIENT]).await;
     world.restart().await;
     let mut lists = [Fate::Waits].into_iter();
     world.store.set(move |what, _| if what == "list" { lists.next().unwrap_or(Fate::Hangs) } else { Fate::Works });
     assert_eq!(fetch(&world, &["flights"], 1 << 20).await, [EMPTY]);
     world.store.release();
-    soon(async { while fetch(&world, &["flights"], 1 << 20).await != [RECORDS] {} }).await;
+    fetch_until(&world, RECORDS).await;
 }
 
 #[tokio::test]
 async fn a_leader_without_records_waits_for_the_store_alone() {
-    let mut world = World::new().await;
+    let mut world = World::with(&[IMPATIENT]).await;
     world.create_with("live", &[]).await;
     world.append("live", NOW).await;
     // After a restart, only the store shows whether `flights` is new or has lost its records.
@@ -104,8 +132,18 @@ async fn a_leader_without_records_waits_for_the_store_alone() {
     let unknown = (ErrorCode::KAFKA_STORAGE_ERROR, false);
     assert_eq!(fetch(&world, &["flights", "live"], 1 << 20).await, [unknown, RECORDS]);
     world.store.release();
-    soon(async { while fetch(&world, &["flights"], 1 << 20).await != [EMPTY] {} }).await;
+    fetch_until(&world, EMPTY).await;
     world.produce(1).await;
+}
+
+#[tokio::test]
+async fn a_search_by_time_waits_once_for_all_its_partitions() {
+    let world = with_old_records(&[]).await;
+    world.append("live", NOW).await;
+    world.store.set(|_, _| Fate::Hangs);
+    let topics = [&["flights"; 1_000][..], &["live"]].concat();
+    let found = soon(world.list_offsets(&topics, NOW, 100)).await;
+    assert_eq!(found[999..], [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
 }
 
 #[tokio::test]
