@@ -1,35 +1,59 @@
 """Tables in an S3 store, and in another catalog: SeaweedFS is both."""
 
+import datetime as dt
+
 from pyiceberg.catalog import load_catalog
 
 import strandline as sl
+from support.duckdb_iceberg import duckdb
 from support.seaweed import Seaweed, as_config
+from support.store_proxy import store_proxy
 
 
-def test_the_store_and_another_catalog_have_the_same_table(s3: Seaweed) -> None:
+def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> None:
     readers = s3.reader_options()
-    with sl.Cluster(
-        iceberg=True,
-        clock="manual",
-        object_store_url="s3://bucket/lake",
-        object_store_options=as_config(s3.options()),
-        iceberg_catalog_client_options=as_config(readers),
-        iceberg_rest_catalog_url=s3.catalog,
-        iceberg_rest_catalog_options="warehouse=s3://warehouse",
-    ) as cluster:
+    with (
+        store_proxy(s3.catalog) as outside,
+        sl.Cluster(
+            iceberg=True,
+            clock="manual",
+            object_store_url="s3://bucket/lake",
+            object_store_options=as_config(s3.options()),
+            iceberg_catalog_client_options=as_config({**readers, "s3.path-style-access": "true"}),
+            iceberg_rest_catalog_url=outside.url,
+            iceberg_rest_catalog_options="warehouse=s3://warehouse,token=first",
+        ) as cluster,
+    ):
         topic = cluster.create_topic("flights", partitions=2, config={"iceberg.mode": "json"})
-        for value in ['{"delay": 1}', '{"delay": 2, "carrier": "UA"}', "?"]:
+
+        def send(value: str) -> None:
             with cluster.producer() as producer:
                 for _ in range(100):
                     producer.send("flights", value=value)
-            cluster.clock.advance("2m")
+            cluster.clock.advance(dt.timedelta(milliseconds=100))
+
+        cluster.admin().alter_configs(topic="flights", set={"iceberg.target.lag.ms": 100})
+        cluster.clock.advance("1s")
+        send('{"delay": 1}')
+        # The other catalog gets this commit when there is a new token.
+        outside.expired.add("first")
+        send('{"delay": 2, "carrier": "UA"}')
+        assert outside.with_expired_key > 0
+        new_token = {"iceberg.rest.catalog.options": "warehouse=s3://warehouse,token=second"}
+        cluster.admin().alter_configs(all_brokers=True, set=new_token)
+        send("?")
+
+        scanned = topic.scan(value="json", errors="null").to_polars()
+        expected = [scanned["delay"].count(), scanned["delay"].sum()]
+        assert (len(scanned), expected) == (300, [200, 300])
         own = load_catalog("own", type="rest", uri=cluster.iceberg_catalog_url)
         other = load_catalog("other", type="rest", uri=s3.catalog, warehouse="s3://warehouse", **readers)
         for catalog in (own, other):
             rows = catalog.load_table("topics.flights").scan().to_arrow()
-            assert rows.num_rows == 200
-            assert sum(rows["delay"].to_pylist()) == 300
+            assert [rows.num_rows, sum(rows["delay"].to_pylist())] == expected
             assert rows["carrier"].null_count == 100
             bad = "topics.flights~dlq" if catalog is own else "topics.flights_dlq"
             assert catalog.load_table(bad).scan().to_arrow().num_rows == 100
-        assert topic.scan().count() == 300
+        assert duckdb(cluster.iceberg_catalog_url, "SELECT count(*), sum(delay) FROM kafka.topics.flights") == [
+            expected
+        ]

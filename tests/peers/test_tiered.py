@@ -1,5 +1,8 @@
 """Clients of others read a topic of which nearly everything is in an object store: SeaweedFS, with S3's protocol."""
 
+import contextlib
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,15 +11,17 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 import strandline as sl
+from support.brokers import start_strandline
 from support.seaweed import Seaweed, as_config
 from support.tools import Tools
 from support.topics import at
+from support.waiting import until
 
 #: After the times of the transactions' markers, which a search by time finds too. The tests before may take minutes.
 FIRST = int(time.time() * 1000) + 3_000_000
 TOPIC = "flights"
-#: Records of 8 KiB, the last of which are on the broker.
-COUNT = 2_000
+#: Records of 4 KiB, the last of which are on the broker.
+COUNT = 4_000
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +40,7 @@ def cluster(s3: Seaweed) -> Iterator[sl.Cluster]:
         for first in range(0, COUNT, 100):
             producer.begin_transaction()
             for number in range(first, first + 100):
-                producer.produce(TOPIC, bytes(8_192), str(number), timestamp=FIRST + number)
+                producer.produce(TOPIC, bytes(4_096), str(number), timestamp=FIRST + number)
             if first == 500:
                 producer.abort_transaction()
             else:
@@ -85,5 +90,79 @@ def test_javas_consumer_and_tools(cluster: sl.Cluster, tools: Tools) -> None:
     assert offset("latest-tiered") == offset("earliest-pending-upload") - 1 >= local - 1
     assert offset(str(FIRST + 42)) == 42
     position = ("--topic", TOPIC, "--partition", "0", "--offset", str(offset(str(FIRST + 1_000))))
-    done = tools.java("console-consumer", *server, *position, *form, "--max-messages", "1000").ok()
+    done = tools.java("console-consumer", *server, *position, *form, "--max-messages", str(COUNT - 1_000)).ok()
     assert [int(line) for line in done.lines] == list(range(1_000, COUNT))
+    described = tools.java("configs", *server, "--describe", "--topic", TOPIC).ok().out
+    assert "remote.storage.enable=true" in described
+    assert "local.retention.bytes=1 " in described
+
+
+def test_an_old_client_reads_old_records(cluster: sl.Cluster, tools: Tools) -> None:
+    # Debian's kcat has librdkafka 2.0.
+    done = tools.kcat("-C", "-b", cluster.bootstrap_servers, "-t", TOPIC, "-e", "-q", "-f", "%k\n").ok()
+    assert [int(line) for line in done.lines] == [*range(500), *range(600, COUNT)]
+
+
+# Prints how much memory a scan needs at most, in MiB, and its rows.
+SCAN = """
+import sys, pyarrow, strandline as sl
+
+def memory(field):
+    return int(open("/proc/self/status").read().partition(field)[2].split()[0]) >> 10
+
+topic = sl.open_log(sys.argv[1], **dict(pair.split("=") for pair in sys.argv[2:])).topic("large")
+before = memory("VmHWM:")
+rows = sum(batch.num_rows for batch in topic.scan().to_batches())
+print(memory("VmHWM:") - before, rows)
+"""
+
+
+def test_readers_of_old_records_need_bounded_memory_and_disk(s3: Seaweed, tmp_path: Path) -> None:
+    url, count, cache = "s3://bucket/large", 600, 40 << 20
+    settings = {
+        "remote.log.storage.system.enable": "true",
+        "object.store.url": url,
+        "object.store.options": as_config(s3.options()),
+        "remote.log.manager.task.interval.ms": "100",
+        "log.retention.check.interval.ms": "100",
+        "remote.log.index.file.cache.total.size.bytes": str(cache),
+    }
+    broker = start_strandline(tmp_path, settings)
+
+    def resident() -> int:
+        status = Path(f"/proc/{broker.process.pid}/status").read_text()
+        return int(status.partition("VmRSS:")[2].split()[0]) << 10
+
+    def cached() -> int:
+        sizes = 0
+        for path in broker.data_dir.glob("object-store-cache.*"):
+            with contextlib.suppress(FileNotFoundError):
+                sizes += path.stat().st_size
+        return sizes
+
+    try:
+        with sl.connect(broker.bootstrap) as client:
+            configs = {"segment_bytes": 32 << 20, "local_retention_bytes": 1, "retention_ms": -1}
+            client.admin().create_topic("large", remote_storage_enable=True, **configs)
+            with client.producer() as producer:
+                # 300 MiB.
+                for _ in range(count):
+                    producer.send("large", bytes(512 << 10))
+        until("all closed segments have left the disk", lambda: len(list(broker.data_dir.glob("large-0/*.log"))) == 1)
+        consumer, before = Consumer({**at(broker.bootstrap), "group.id": "c"}), resident()
+        consumer.assign([TopicPartition("large", 0, 0)])
+        samples = [(len(consumer.consume(20, 30)), resident() - before, cached()) for _ in range(count // 20)]
+        consumer.close()
+    finally:
+        broker.stop()
+    records, memory, disk = zip(*samples, strict=True)
+    assert sum(records) == count
+    assert max(memory) < 150 << 20
+    # Chunks that are being sent, or will be overwritten, are not in the cache any more.
+    assert 0 < max(disk) <= cache + (48 << 20)
+    assert cached() == 0
+    options = [f"{name}={value}" for name, value in s3.options().items()]
+    done = subprocess.run([sys.executable, "-c", SCAN, url, *options], capture_output=True, text=True, check=True)
+    mebibytes, rows = map(int, done.stdout.split())
+    assert rows > 0.9 * count
+    assert mebibytes < 200

@@ -1,10 +1,6 @@
 """Topics as Iceberg tables: other engines read what `scan()` reads."""
 
-import json
-import subprocess
-import sys
 import time
-from pathlib import Path
 from urllib.request import Request, urlopen
 
 import polars as pl
@@ -14,30 +10,11 @@ from pyiceberg.exceptions import ForbiddenError, NoSuchTableError, UnauthorizedE
 
 import strandline as sl
 from strandline.types import Acl
-
-# DuckDB 2.0 has no packaged extension for Iceberg yet, so its last 1.x version has a folder of its own.
-DUCKDB = Path(sys.prefix) / ".duckdb"
+from support.duckdb_iceberg import duckdb
 
 
 def catalog(cluster: sl.Cluster, **properties: object) -> Catalog:
     return load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url.split(",")[0], **properties)
-
-
-def duckdb(url: str, query: str) -> list[list[object]]:
-    program = f"""
-import duckdb, json, pathlib
-db = duckdb.connect()
-for name in ("httpfs", "avro", "iceberg"):
-    found = next(pathlib.Path({str(DUCKDB)!r}).rglob(f"{{name}}.duckdb_extension"))
-    db.execute(f"LOAD '{{found}}'")
-db.execute("ATTACH 'topics' AS kafka (TYPE iceberg, ENDPOINT '{url}', AUTHORIZATION_TYPE 'none')")
-print(json.dumps(db.execute({query!r}).fetchall(), default=str))
-"""
-    done = subprocess.run(
-        [sys.executable, "-S", "-c", program], env={"PYTHONPATH": str(DUCKDB)}, capture_output=True, text=True
-    )
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
 
 
 @pytest.fixture(scope="module")
@@ -127,13 +104,16 @@ def test_a_copy_of_a_cluster_has_tables_of_its_own(cluster):
         assert values == [[b"first"], [b"first", b"second"]]
 
 
-def test_a_table_is_found_only_by_those_who_may_read_it():
+def test_a_table_is_found_only_by_those_who_may_read_it(monkeypatch, tmp_path):
     acls = [Acl("User:reader", "READ", "TOPIC", "orders"), Acl("User:other", "READ", "TOPIC", "x")]
     users = {"reader": "r", "other": "o"}
-    with sl.Cluster(iceberg=True, users=users, acls=acls, clock="manual") as cluster:
+    with sl.Cluster(iceberg=True, tls=True, users=users, acls=acls, clock="manual") as cluster:
         cluster.create_topic("orders", config={"iceberg.mode": "key_value"})
         committed(cluster)
         login = {user: {"type": "basic", "basic": {"username": user, "password": users[user]}} for user in users}
+        assert cluster.iceberg_catalog_url.startswith("https://")
+        (tmp_path / "ca.pem").write_text(cluster.client_config("reader")["ssl_truststore_certificates"])
+        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "ca.pem"))
         reader, other = (catalog(cluster, auth=login[user]) for user in users)
         assert reader.load_table("topics.orders").scan().to_arrow().num_rows == 0
         assert reader.list_tables("topics") == [("topics", "orders")]

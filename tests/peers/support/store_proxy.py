@@ -1,4 +1,4 @@
-"""An HTTP proxy on loopback in front of an S3 store, which fails on purpose."""
+"""An HTTP proxy on loopback in front of an S3 store or a catalog, which fails on purpose."""
 
 import contextlib
 import enum
@@ -40,7 +40,7 @@ class StoreProxy(ThreadingHTTPServer):
         self.choose: Callable[[str, str], Fault] = lambda _method, _path: Fault.NONE
         #: The seconds of a slow request.
         self.delay = 0.0
-        #: The ids of the keys that have expired.
+        #: The ids of the keys, and the tokens, that have expired.
         self.expired: set[str] = set()
         #: How many requests had each fault, and how many were sent with an expired key.
         self.faults: Counter[Fault] = Counter()
@@ -69,10 +69,13 @@ class _Handler(BaseHTTPRequestHandler):
     def forward(self) -> None:
         proxy, recovered = self.server, self.server.recovered
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        key = re.search(r"Credential=([^/]+)/", self.headers.get("Authorization", ""))
+        key = re.search(r"(?:Credential=|Bearer )([^/]+)", self.headers.get("Authorization", ""))
         if key and key[1] in proxy.expired:
             proxy.with_expired_key += 1
             return self.refuse(400, "ExpiredToken")
+        if key and key[0].startswith("Bearer"):
+            # Only the proxy checks tokens.
+            del self.headers["Authorization"]
         fault = proxy.choose(self.command, self.path)
         proxy.faults[fault] += 1
         if fault is Fault.REFUSED:

@@ -1,0 +1,27 @@
+"""DuckDB as a reader of Iceberg tables."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+# DuckDB 2.0 has no packaged extension for Iceberg yet, so its last 1.x version has a folder of its own.
+DUCKDB = Path(sys.prefix) / ".duckdb"
+
+
+def duckdb(url: str, query: str) -> list[list[object]]:
+    """Return the rows of a query. The catalog at `url` is attached as `kafka`."""
+    program = f"""
+import duckdb, json, pathlib
+db = duckdb.connect()
+for name in ("httpfs", "avro", "iceberg"):
+    found = next(pathlib.Path({str(DUCKDB)!r}).rglob(f"{{name}}.duckdb_extension"))
+    db.execute(f"LOAD '{{found}}'")
+db.execute("ATTACH 'topics' AS kafka (TYPE iceberg, ENDPOINT '{url}', AUTHORIZATION_TYPE 'none')")
+print(json.dumps(db.execute({query!r}).fetchall(), default=str))
+"""
+    done = subprocess.run(
+        [sys.executable, "-S", "-c", program], env={"PYTHONPATH": str(DUCKDB)}, capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
