@@ -49,7 +49,7 @@ def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[i
     # The same list is used again, because creating one takes longer than everything else for a small record.
     step = [{"value": bytes([n & 255]) * size} for n in range(1000)]
     start, used, count = time.monotonic(), time.process_time(), 0
-    while goes_on(count):
+    while goes_on(count) and not failed[0]:
         count += len(step)
         waiting = step
         while waiting:

@@ -10,6 +10,7 @@ Prints figures for docs/benchmarks.md. Build the wheel in the release profile fi
 
 import argparse
 import json
+import os
 import statistics
 import subprocess
 import sys
@@ -23,7 +24,7 @@ from pathlib import Path
 import strandline as sl
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
-from process import cpu_seconds, touch_memory
+from process import busy_seconds, cpu_seconds, touch_memory
 
 from support.brokers import Broker, java_command, start_strandline
 from support.seaweed import seaweed
@@ -32,6 +33,8 @@ from support.tools import MAINS
 #: The size of a record.
 SIZE = 1024
 SEGMENT = 64 << 20
+#: How many bytes a consumer requests at once.
+FETCH = 8 << 20
 #: The MB a second of the load that copies may slow down, and how long it lasts in seconds.
 RATE, SECONDS = 100, 10
 #: How many bytes a load at full speed sends.
@@ -50,11 +53,36 @@ def client(*arguments: object, **options: object) -> dict[str, float]:
 
 def java_consumer(bootstrap: str, topic: str, count: int) -> float:
     """Return how many MB a second Java's consumer reads, after it got its partition."""
-    command = java_command(MAINS["consumer-perf"], jvm=["-Xmx1G"])
+    command = java_command(MAINS["consumer-perf"], jvm=["-Xmx1G", "-XX:+UseSerialGC"])
     command += ["--bootstrap-server", bootstrap, "--topic", topic, "--num-records", str(count), "--hide-header"]
-    done = subprocess.run(command, check=True, capture_output=True, text=True)
+    done = subprocess.run([*command, "--fetch-size", str(FETCH)], check=True, capture_output=True, text=True)
     mib_a_second = done.stdout.splitlines()[-1].split(",")[8]
     return float(mib_a_second) * (1 << 20) / 1e6
+
+
+def c_consumer(bootstrap: str, topic: str, count: int) -> float:
+    """Return how many MB a second kcat reads, from its start to its end. It prints nothing."""
+    command = ["kcat", "-C", "-q", "-b", bootstrap, "-t", topic, "-p", "0", "-o", "beginning", "-c", str(count)]
+    # Otherwise librdkafka pauses for a second whenever its queue is full.
+    queue = ["queued.min.messages=1000000", "queued.max.messages.kbytes=1048576"]
+    configs = [*queue, f"fetch.message.max.bytes={FETCH}", "fetch.wait.max.ms=10"]
+    began = time.monotonic()
+    subprocess.run([*command, "-f", "", *(f"-X{config}" for config in configs)], check=True, timeout=600)
+    return count * SIZE / 1e6 / (time.monotonic() - began)
+
+
+def children_cpu_seconds() -> float:
+    """Return the processor time of the child processes that have ended."""
+    times = os.times()
+    return times.children_user + times.children_system
+
+
+def wait_until_copied(broker: Broker, topic: str) -> None:
+    """Wait until only the open segment of a topic is on the broker's disk."""
+    deadline = time.monotonic() + PATIENCE
+    while len(list((broker.data_dir / f"{topic}-0").glob("*.log"))) > 1:
+        assert time.monotonic() < deadline, f"not all segments were copied within {PATIENCE} s"
+        time.sleep(0.1)
 
 
 @contextmanager
@@ -113,12 +141,14 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
     with running(kind) as (broker, store), sl.connect(broker.bootstrap, store=store) as connected:
         pid = broker.process.pid
 
-        def consumed(topic: str, what: str) -> Iterator[tuple[str, float]]:
-            before, used = cpu_seconds(pid), time.monotonic()
+        def consumed(consumer: Callable[[str, str, int], float], topic: str, what: str) -> Iterator[tuple[str, float]]:
+            before = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
             with memory(pid) as seen:
-                figures = client("consume", broker.bootstrap, topic, count)
-            yield f"{what}, MB/s", figures["mb_per_second"]
-            yield "the same, cores of the broker", (cpu_seconds(pid) - before) / (time.monotonic() - used)
+                speed = consumer(broker.bootstrap, topic, count)
+            after = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
+            yield f"{what}, MB/s", speed
+            for who, first, last in zip(("the broker", "the client", "all programs"), before, after, strict=True):
+                yield f"the same, cpu of {who}, s/GB", (last - first) / (size / 1e9)
             yield "the same, memory of the broker, MB", max(seen) - seen[0]
 
         old = {"remote_storage_enable": True, "local_retention_bytes": 1, "retention_ms": -1}
@@ -126,14 +156,13 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
         connected.admin().create_topic("old", segment_bytes=SEGMENT, **old)
         for topic in ("new", "old"):
             client("produce", broker.bootstrap, topic, count, SIZE, 1 << 20)
-        deadline = time.monotonic() + PATIENCE
-        while len(list((broker.data_dir / "old-0").glob("*.log"))) > 1:
-            assert time.monotonic() < deadline, f"not all segments were copied within {PATIENCE} s"
-            time.sleep(0.1)
-        yield from consumed("new", "C consumer of records on the broker")
-        yield from consumed("old", "C consumer of old records")
-        yield "Java's consumer of records on the broker, MB/s", java_consumer(broker.bootstrap, "new", count)
-        yield "Java's consumer of old records, MB/s", java_consumer(broker.bootstrap, "old", count)
+        wait_until_copied(broker, "old")
+        os.sync()
+        # Copies in a folder are not in the page cache until they are read.
+        yield from consumed(c_consumer, "old", "C consumer of old records, the first time")
+        for name, consumer in (("C consumer", c_consumer), ("Java's consumer", java_consumer)):
+            yield from consumed(consumer, "old", f"{name} of old records")
+            yield from consumed(consumer, "new", f"{name} of records on the broker")
 
         def scanned(topic: sl.Topic | sl.DataDirTopic) -> float:
             began, rows = time.monotonic(), 0
@@ -146,6 +175,13 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
         yield "the same, memory, MB", max(seen) - seen[0]
         url, options = store["url"], {key: value for key, value in store.items() if key != "url"}
         yield "`open_log` to Arrow, MB/s", scanned(sl.open_log(url, **options).topic("old"))
+
+
+def copied_share(store: dict[str, str], topic: str, data_dir: Path) -> float:
+    """Return how many per cent of the closed segments of a topic are in the store."""
+    open_segment = max(int(path.stem) for path in (data_dir / f"{topic}-0").glob("*.log"))
+    options = {key: value for key, value in store.items() if key != "url"}
+    return 100 * sl.open_log(store["url"], **options).topic(topic).ranges[0][1] / open_segment
 
 
 def copying(kind: str, rounds: int) -> Iterator[tuple[str, float]]:
@@ -162,10 +198,13 @@ def copying(kind: str, rounds: int) -> Iterator[tuple[str, float]]:
             for load, parameters in loads.items():
                 name = f"{load}-{number}"
                 connected.admin().create_topic(name, remote_storage_enable=is_copied, segment_bytes=SEGMENT)
+                # The disk first completes the work of the last round.
+                os.sync()
                 before, begun = cpu_seconds(broker.process.pid), time.monotonic()
                 figures |= client(load, broker.bootstrap, name, *parameters)
                 used = cpu_seconds(broker.process.pid) - before
                 figures[f"cores_{load}"] = used / (time.monotonic() - begun)
+                figures[f"copied_{load}"] = copied_share(store, name, broker.data_dir) if is_copied else 0
                 connected.admin().delete_topic(name)
             found[is_copied].append(figures)
     for title, what in (
@@ -176,6 +215,9 @@ def copying(kind: str, rounds: int) -> Iterator[tuple[str, float]]:
     ):
         for is_copied, suffix in ((False, ""), (True, ", while it is copied")):
             yield title + suffix, statistics.median(figures[what] for figures in found[is_copied])
+    for load, what in (("steady", f"of {RATE} MB/s"), ("produce", "at full speed")):
+        shares = (figures[f"copied_{load}"] for figures in found[True])
+        yield f"copied when a load {what} ends, %", statistics.median(shares)
 
 
 def main() -> None:
