@@ -115,6 +115,11 @@ impl Keeper {
         self.known.as_ref().map(|(_, state)| state)
     }
 
+    /// Returns the offset after the last record in the store; `None` if there is none, or it is not known.
+    pub fn stored_end(&self) -> Option<Offset> {
+        self.state()?.end()
+    }
+
     /// Returns the offset up to which the records of this log are in the store; `None` if it is not known.
     pub fn copied_to(&self) -> Option<Offset> {
         // A state of an earlier leader may have records that this log lacks.

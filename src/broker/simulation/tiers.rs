@@ -214,7 +214,7 @@ impl Simulation {
     /// Carries out the next task of the leader. Returns whether there was one.
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
-        let local = examined(&partition, TopicInfo::default(), now).unwrap();
+        let local = examined(&partition, TopicInfo::default(), self.keeper.stored_end(), now).unwrap();
         let Some(task) = self.keeper.next(&local, now) else { return false };
         self.choose_fates();
         let done = carry_out(&self.files, &partition, self.keeper.epoch(), &task).now_or_never();
@@ -239,7 +239,7 @@ impl Simulation {
     /// Lets a broker that was replaced carry out one more task.
     fn work_late(&mut self) {
         let Some((partition, mut keeper)) = self.former.pop() else { return };
-        let local = examined(&partition, TopicInfo::default(), self.clock.now()).unwrap();
+        let local = examined(&partition, TopicInfo::default(), keeper.stored_end(), self.clock.now()).unwrap();
         let Some(task) = keeper.next(&local, self.clock.now()) else { return };
         self.choose_fates();
         let done = carry_out(&self.files, &partition, keeper.epoch(), &task).now_or_never();

@@ -49,16 +49,22 @@ pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
     });
 }
 
-/// Returns a partition as its keeper needs it, after its closed segments were synced. Blocks on disk I/O.
+/// Returns a partition as its keeper needs it. `stored_end` is the end of the records in the store. Blocks on disk I/O.
+///
+/// Closed segments are synced only when all synced ones are copied. Under a high load a sync takes long, and there is
+/// always a new segment, so a sync before each task would leave no time for copies.
 ///
 /// # Errors
 /// File system errors.
 pub(in crate::broker) fn examined(
     partition: &Partition,
     topic: TopicInfo,
+    stored_end: Option<Offset>,
     now: Timestamp,
 ) -> Result<Local, StorageError> {
-    if let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
+    let segments = partition.with_log(|log| log.segment_infos(now))?;
+    let has_work = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
+    if !has_work && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
         let ran = job.run();
         partition.with_log(|log| log.flushed(ran, now))?;
     }
@@ -137,7 +143,7 @@ impl OldSegments {
         }
         while partition.is_leader() && keeper.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
-            let local = match self.local(partition, now).await {
+            let local = match self.local(partition, keeper.stored_end(), now).await {
                 Some(Ok(local)) => local,
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
@@ -182,8 +188,13 @@ impl OldSegments {
         }
     }
 
-    /// Returns the partition as its keeper needs it, after its closed segments were synced. `None` if the broker stops.
-    async fn local(&self, partition: &Arc<Partition>, now: Timestamp) -> Option<Result<Local, StorageError>> {
+    /// Returns the partition as its keeper needs it. `None` if the broker stops.
+    async fn local(
+        &self,
+        partition: &Arc<Partition>,
+        stored_end: Option<Offset>,
+        now: Timestamp,
+    ) -> Option<Result<Local, StorageError>> {
         let topic = self.metadata.read(|image| {
             let topic = &partition.id().topic;
             let known = image.topic(topic);
@@ -196,7 +207,7 @@ impl OldSegments {
             }
         });
         let partition = partition.clone();
-        self.node.shutdown.blocking(move || examined(&partition, topic, now)).await
+        self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
     }
 
     async fn carry_out(&self, partition: &Arc<Partition>, task: &Task, turn: &Mutex<Option<Turn>>) -> Outcome {

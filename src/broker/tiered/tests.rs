@@ -402,3 +402,17 @@ async fn the_largest_timestamp_may_be_in_the_store() {
     let newest = world.append("flights", NOW + 1_001).await;
     assert_eq!(world.list_offsets(&["flights"], -3, 0).await, [(ErrorCode::NONE, newest)]);
 }
+
+#[tokio::test]
+async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
+    let mut world = World::new().await;
+    let partition = world.broker().open_partition("flights", 0).await.unwrap();
+    let synced = |stored_end| {
+        let local = super::examined(&partition, Default::default(), stored_end, NOW).unwrap();
+        local.segments.iter().filter(|segment| segment.is_closed).count()
+    };
+    world.produce(8).await;
+    assert_eq!(synced(None), 2);
+    world.produce(3).await;
+    assert_eq!([synced(None), synced(Some(3)), synced(Some(6))], [2, 2, 3]);
+}
