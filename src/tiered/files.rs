@@ -69,6 +69,11 @@ impl Files {
         Files { store, part: PART, buffers: BufferPool::new(KEPT_BUFFERS) }
     }
 
+    /// Returns the same access with buffers of its own, of which it keeps this many unused bytes.
+    pub fn with_buffers(&self, kept: usize) -> Files {
+        Files { buffers: BufferPool::new(kept), ..self.clone() }
+    }
+
     /// Returns the same access with parts of this size, so that small segments have several.
     #[cfg(test)]
     pub(crate) fn in_parts_of(self, part: usize) -> Files {

@@ -21,6 +21,9 @@ use crate::tiered::{RemoteLog, RemoteSegment, SegmentReader, StoreError, names};
 const PART: u64 = 8 << 20;
 /// How many requests are in flight.
 const AHEAD: usize = 4;
+/// How many bytes of unused buffers are kept until the end of the partition. The parts of a whole record batch become free
+/// together, and new memory for the next ones would cost more than reading them.
+const KEPT_BUFFERS: usize = 128 << 20;
 
 /// Bytes of a segment, or the request for them.
 pub(super) struct Part<B> {
@@ -52,6 +55,7 @@ pub(super) struct StoreCursor {
 
 impl StoreCursor {
     pub(super) fn new(source: StoreSource, range: PartitionRange, read_committed: bool) -> StoreCursor {
+        let source = StoreSource { files: source.files.with_buffers(KEPT_BUFFERS), ..source };
         let all = source.partitions.get(&range.partition).map_or(&[][..], |state| &state.segments);
         let first = all.partition_point(|segment| segment.end <= range.start);
         let segments = first..all.partition_point(|segment| segment.start < range.end);
