@@ -85,6 +85,7 @@ enum Kind {
     TimeIndex,
     TransactionIndex,
     ProducerSnapshot,
+    ProducerHistory,
     LeaderEpochs,
     Offsets,
     PartitionMetadata,
@@ -105,6 +106,7 @@ impl Kind {
                 "timeindex" => Some(Kind::TimeIndex),
                 "txnindex" => Some(Kind::TransactionIndex),
                 "snapshot" => Some(Kind::ProducerSnapshot),
+                "producers" => Some(Kind::ProducerHistory),
                 _ => None,
             },
         }
@@ -141,6 +143,7 @@ impl DumpLog {
                 Kind::TimeIndex => index::dump_times(path, &mut fields, &mut findings),
                 Kind::TransactionIndex => checkpoints::dump_transactions(path, &mut fields, &mut findings),
                 Kind::ProducerSnapshot => checkpoints::dump_producers(path, &mut fields, &mut findings),
+                Kind::ProducerHistory => checkpoints::dump_history(path, &mut fields, &mut findings),
                 Kind::LeaderEpochs => checkpoints::dump_epochs(path, &mut fields, &mut findings),
                 Kind::Offsets => checkpoints::dump_offsets(path, &mut fields, &mut findings),
                 Kind::PartitionMetadata => checkpoints::dump_topic_id(path, &mut fields, &mut findings),

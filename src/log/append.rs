@@ -341,7 +341,7 @@ impl Log {
             self.epochs.assign(batch.leader_epoch, batch.base_offset);
             // The batch is written, but its producer state is not: the log must be reopened before anything else is
             // appended.
-            self.note_producer(batch).inspect_err(|_| self.failed = true)?;
+            self.note_producer(batch, now).inspect_err(|_| self.failed = true)?;
         }
         self.log_end = self.segments_end(&planned);
         segment.publish(position);
@@ -360,12 +360,15 @@ impl Log {
         planned.last().map_or(self.log_end, |batch| batch.last_offset + 1)
     }
 
-    fn note_producer(&mut self, batch: &Planned) -> Result<(), StorageError> {
+    fn note_producer(&mut self, batch: &Planned, now: Timestamp) -> Result<(), StorageError> {
         if let Some(producer) = batch.producer.filter(|producer| producer.transactional) {
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }
         match (&batch.producer, batch.marker) {
-            (Some(producer), None) => self.producers.update(producer),
+            (Some(producer), None) => {
+                self.producers.update(producer);
+                self.producers.note_append_time(producer, now);
+            }
             (Some(producer), Some(marker)) => {
                 let done = self.producers.end_txn(
                     producer.producer_id,

@@ -207,8 +207,9 @@ impl Log {
         self.publish_segments();
         // Files that belong to the segments whose names no longer exist.
         let bases = cleaned.old[1..].iter().map(|segment| segment.base_offset());
-        let extra = bases
-            .flat_map(|base| [producer_snapshot::path(&self.dir, base), segment::path(&self.dir, base, TXN_INDEX)]);
+        let extra = bases.flat_map(|base| {
+            producer_snapshot::files(&self.dir, base).into_iter().chain([segment::path(&self.dir, base, TXN_INDEX)])
+        });
         let extra = extra.collect();
         Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.handles.fs().clone() }))
     }
@@ -259,8 +260,8 @@ impl Log {
         let (Some(marker), fs) = (marker, self.handles.fs().as_ref()) else { return Ok(()) };
         let files = fs.list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let snapshots = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
-        for offset in snapshots.filter(|offset| *offset <= marker) {
-            let path = producer_snapshot::path(&self.dir, offset);
+        for path in snapshots.filter(|offset| *offset <= marker).flat_map(|at| producer_snapshot::files(&self.dir, at))
+        {
             remove_if_there(fs, &path).map_err(StorageError::io("removing", &path))?;
         }
         Ok(())

@@ -236,6 +236,12 @@ impl Log {
         self.verifications.expire(now, self.config.producer_id_expiration_ms);
     }
 
+    /// Returns the state of the producers, for a test that damages it.
+    #[cfg(test)]
+    pub(crate) fn producers_mut(&mut self) -> &mut ProducerStates {
+        &mut self.producers
+    }
+
     /// Returns whether an earlier write failed and could not be undone. Reads continue. Appends are refused until the
     /// disk allows the partial write to be truncated or, after worse failures, until the log is reopened.
     pub fn has_failed(&self) -> bool {

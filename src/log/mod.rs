@@ -9,6 +9,7 @@
 //!     00000000000000000000.timeindex       time_index.rs
 //!     00000000000000000000.txnindex        transaction_index.rs
 //!     00000000000000001234.snapshot        producer_snapshot.rs, of producer_state.rs
+//!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
 //!     leader-epoch-checkpoint              leader_epoch.rs
 //!     partition.metadata                   partition_metadata.rs
 //! ```
@@ -36,6 +37,8 @@ pub mod meta_properties;
 pub(crate) mod offset_index;
 mod order;
 pub mod partition_metadata;
+pub mod producer_history;
+mod producer_recovery;
 pub mod producer_snapshot;
 pub mod producer_state;
 pub mod read;

@@ -8,7 +8,8 @@
 //! entry: i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
 //!        i32 coordinator epoch, i64 first offset of the open transaction (-1: none)                    46 bytes
 //! ```
-//! Only the last batch of each producer is kept, as in Kafka.
+//! Only the last batch of each producer is kept, as in Kafka. The batches before it are in a file of their own:
+//! [`producer_history`](super::producer_history).
 //!
 //! Crash: a snapshot is written beside and renamed, at each roll and at a clean close. If one is missing or does not
 //! match its CRC, the previous one is used, and the batches after it are replayed.
@@ -17,6 +18,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use super::error::Damage;
+use super::producer_history;
 use super::producer_state::{BatchMetadata, ProducerEntry, ProducerStates};
 use crate::common::ids::{Offset, ProducerId};
 
@@ -33,6 +35,11 @@ pub(crate) fn path(dir: &Path, offset: Offset) -> PathBuf {
     dir.join(format!("{offset:020}.snapshot"))
 }
 
+/// Returns the paths of all files that belong to the snapshot at `offset`.
+pub(crate) fn files(dir: &Path, offset: Offset) -> [PathBuf; 2] {
+    [producer_history::path(dir, offset), path(dir, offset)]
+}
+
 /// Parses the offset in a snapshot's file name.
 pub(crate) fn offset_of(name: &str) -> Option<Offset> {
     name.strip_suffix(".snapshot").filter(|digits| digits.len() == 20)?.parse().ok()
@@ -41,10 +48,7 @@ pub(crate) fn offset_of(name: &str) -> Option<Offset> {
 /// Returns the bytes of a snapshot of `states`.
 pub fn encode(states: &ProducerStates) -> Vec<u8> {
     let all = states.describe();
-    let mut bytes = Vec::with_capacity(HEADER_LEN + all.len() * ENTRY_LEN);
-    bytes.extend_from_slice(&VERSION.to_be_bytes());
-    bytes.extend_from_slice(&[0; 4]);
-    bytes.extend_from_slice(&(all.len() as i32).to_be_bytes());
+    let mut bytes = begin(all.len(), ENTRY_LEN);
     for (producer_id, entry) in all {
         let last = entry.batches.back();
         bytes.extend_from_slice(&producer_id.to_be_bytes());
@@ -56,14 +60,31 @@ pub fn encode(states: &ProducerStates) -> Vec<u8> {
         bytes.extend_from_slice(&entry.coordinator_epoch.to_be_bytes());
         bytes.extend_from_slice(&entry.current_txn_first_offset.unwrap_or(-1).to_be_bytes());
     }
+    seal(bytes)
+}
+
+/// Returns the header of a file with `count` entries of `len` bytes. It lacks the CRC.
+pub(super) fn begin(count: usize, len: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(HEADER_LEN + count * len);
+    bytes.extend_from_slice(&VERSION.to_be_bytes());
+    bytes.extend_from_slice(&[0; 4]);
+    bytes.extend_from_slice(&(count as i32).to_be_bytes());
+    bytes
+}
+
+/// Writes the CRC into the header of a complete file.
+pub(super) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[2..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
     bytes
 }
 
-/// Parses a snapshot. Any inconsistency is an error.
-pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
-    let damage = |what: String| Damage(format!("producer snapshot: {what}"));
+fn damage(what: String) -> Damage {
+    Damage(format!("producer snapshot: {what}"))
+}
+
+/// Checks the header of a file, and returns its entries of `LEN` bytes.
+pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Damage> {
     let Some((header, entries)) = bytes.split_at_checked(HEADER_LEN) else {
         return Err(damage(format!("it has {} bytes: it must have at least {HEADER_LEN}", bytes.len())));
     };
@@ -76,7 +97,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
         return Err(damage(format!("CRC {stored:#010x} does not match {computed:#010x}")));
     }
     let count = u32_at(header, CRC_FROM) as usize;
-    let (entries, rest) = entries.as_chunks::<ENTRY_LEN>();
+    let (entries, rest) = entries.as_chunks::<LEN>();
     if entries.len() != count || !rest.is_empty() {
         return Err(damage(format!(
             "it has {} entries and {} more bytes: it must have {count} \
@@ -85,8 +106,13 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
             rest.len()
         )));
     }
+    Ok(entries)
+}
+
+/// Parses a snapshot. Any inconsistency is an error.
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
     let mut states = ProducerStates::new();
-    for entry in entries {
+    for entry in entries(bytes)? {
         let (producer_id, entry) = decode_entry(entry);
         if let Some(batch) = entry.batches.back()
             && !(0..=batch.last_offset).contains(&i64::from(batch.offset_delta))
@@ -119,11 +145,11 @@ fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerEntry) {
     (i64_at(bytes, 0), entry)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-fn i64_at(bytes: &[u8], at: usize) -> i64 {
+pub(super) fn i64_at(bytes: &[u8], at: usize) -> i64 {
     i64::from(u32_at(bytes, at) as i32) << 32 | i64::from(u32_at(bytes, at + 4))
 }
 

@@ -19,6 +19,9 @@ use crate::common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
 
+/// How much older than their append the records of a batch must be for the producer to expire by the time of the append.
+const LATE_MS: i64 = 60_000;
+
 /// The producer's fields of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerBatch {
@@ -225,6 +228,9 @@ pub struct ProducerStates {
     open_txns: BTreeSet<(Offset, ProducerId)>,
     /// The transactions whose marker may not be replicated yet, by the first offset and that of the marker.
     ended_txns: Vec<(Offset, Offset)>,
+    /// When each producer last appended, if its records are much older than that. Otherwise a producer that loads
+    /// historical records would expire while it works, and its retries would be appended twice.
+    late_appends: HashMap<ProducerId, Timestamp>,
 }
 
 /// Compares what a snapshot stores.
@@ -334,6 +340,44 @@ impl ProducerStates {
         }
     }
 
+    /// Records when a batch was appended.
+    pub(super) fn note_append_time(&mut self, batch: &ProducerBatch, time: Timestamp) {
+        if time.saturating_sub(batch.timestamp) >= LATE_MS {
+            self.late_appends.insert(batch.producer_id, time);
+        }
+    }
+
+    /// Returns when a producer last appended records that were much older than that.
+    pub(super) fn late_append(&self, producer_id: ProducerId) -> Option<Timestamp> {
+        self.late_appends.get(&producer_id).copied()
+    }
+
+    /// Keeps only the last batch of each producer, as Kafka's snapshot does. A simulation must detect this.
+    #[cfg(test)]
+    pub(crate) fn forget_history(&mut self) {
+        self.producers
+            .values_mut()
+            .for_each(|entry| drop(entry.batches.drain(..entry.batches.len().saturating_sub(1))));
+    }
+
+    /// Returns whether a producer may have written earlier batches than the known ones.
+    pub(super) fn may_lack_history(&self) -> bool {
+        self.producers.values().any(|entry| entry.batches.front().is_some_and(|batch| batch.first_sequence() > 0))
+    }
+
+    /// Takes the batches of each producer in `history` whose last batch is the same there.
+    pub(super) fn add_history(&mut self, history: ProducerStates) {
+        let last = |entry: &ProducerEntry| {
+            entry.batches.back().map(|batch| (entry.epoch, batch.last_sequence, batch.last_offset))
+        };
+        for (producer_id, earlier) in history.producers {
+            if let Some(entry) = self.producers.get_mut(&producer_id).filter(|entry| last(entry) == last(&earlier)) {
+                entry.batches = earlier.batches;
+                self.late_appends.extend(history.late_appends.get(&producer_id).map(|time| (producer_id, *time)));
+            }
+        }
+    }
+
     /// Updates the state with a marker that ends a producer's transaction. Returns `None` if no transaction was open.
     pub fn end_txn(
         &mut self,
@@ -383,8 +427,15 @@ impl ProducerStates {
 
     /// Removes producers that were inactive for `expiration_ms` and have no open transaction.
     pub fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
-        self.producers.retain(|_, entry| {
-            entry.current_txn_first_offset.is_some() || now.saturating_sub(entry.last_timestamp) < expiration_ms
+        let is_recent = |time: Timestamp| now.saturating_sub(time) < expiration_ms;
+        self.late_appends.retain(|_, time| {
+            // The time of a file may come from another clock.
+            *time = now.min(*time);
+            is_recent(*time)
+        });
+        self.producers.retain(|id, entry| {
+            let is_open = entry.current_txn_first_offset.is_some();
+            is_open || is_recent(entry.last_timestamp) || self.late_appends.contains_key(id)
         });
     }
 
@@ -393,6 +444,7 @@ impl ProducerStates {
         self.producers.clear();
         self.open_txns.clear();
         self.ended_txns.clear();
+        self.late_appends.clear();
     }
 
     /// Returns whether there are no producers.
@@ -427,106 +479,4 @@ impl ProducerStates {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn batch(epoch: ProducerEpoch, first_sequence: i32, len: i32, first_offset: Offset) -> ProducerBatch {
-        let last_sequence = first_sequence.wrapping_add(len - 1) & i32::MAX;
-        let last_offset = first_offset + i64::from(len) - 1;
-        ProducerBatch {
-            producer_id: 7,
-            epoch,
-            first_sequence,
-            last_sequence,
-            first_offset,
-            last_offset,
-            timestamp: 1000 + first_offset,
-            transactional: false,
-        }
-    }
-
-    fn append(states: &mut ProducerStates, batch: &ProducerBatch) {
-        let verified = batch.transactional.then_some(Verified::UNCHECKED);
-        assert_eq!(states.check(batch, &[], verified), Ok(Verdict::Append));
-        states.update(batch);
-    }
-
-    #[test]
-    fn a_producer_that_is_restored_twice_has_one_open_transaction() {
-        let mut states = ProducerStates::new();
-        let entry = |first| ProducerEntry { current_txn_first_offset: Some(first), ..ProducerEntry::default() };
-        states.restore(1, entry(10));
-        states.restore(1, entry(20));
-        assert_eq!(states.first_open_txn(), Some(20));
-        states.restore(1, ProducerEntry::default());
-        assert_eq!(states.first_open_txn(), None);
-    }
-
-    #[test]
-    fn a_gap_in_the_sequence_is_refused() {
-        let mut states = ProducerStates::new();
-        append(&mut states, &batch(0, 0, 10, 100));
-        let error = states.check(&batch(0, 11, 1, 110), &[], None).unwrap_err();
-        assert_eq!(error, SequenceError::OutOfOrderSequence { producer_id: 7, sequence: 11, expected: 10 });
-        append(&mut states, &batch(0, 10, 1, 110));
-    }
-
-    #[test]
-    fn one_of_the_last_five_batches_is_a_duplicate_and_an_older_one_is_out_of_order() {
-        let mut states = ProducerStates::new();
-        for n in 0..6 {
-            append(&mut states, &batch(0, n * 10, 10, i64::from(n) * 10));
-        }
-        for n in 1..6 {
-            let verdict = states.check(&batch(0, n * 10, 10, 999), &[], None).unwrap();
-            assert!(matches!(verdict, Verdict::Duplicate(known) if known.first_offset() == i64::from(n) * 10));
-        }
-        assert!(states.check(&batch(0, 0, 10, 999), &[], None).is_err());
-        assert!(states.check(&batch(0, 50, 9, 999), &[], None).is_err(), "the same begin with another end");
-    }
-
-    #[test]
-    fn sequences_wrap_to_zero() {
-        let mut states = ProducerStates::new();
-        append(&mut states, &batch(0, i32::MAX - 4, 5, 0));
-        append(&mut states, &batch(0, 0, 5, 5));
-        let mut states = ProducerStates::new();
-        append(&mut states, &batch(0, i32::MAX - 1, 5, 0));
-        assert_eq!(states.get(7).unwrap().last_sequence(), 2);
-        assert!(matches!(states.check(&batch(0, i32::MAX - 1, 5, 9), &[], None), Ok(Verdict::Duplicate(_))));
-        append(&mut states, &batch(0, 3, 1, 5));
-    }
-
-    #[test]
-    fn a_higher_epoch_begins_at_zero_and_fences_the_lower_one() {
-        let mut states = ProducerStates::new();
-        append(&mut states, &batch(3, 40, 10, 0));
-        assert!(states.check(&batch(4, 50, 1, 10), &[], None).is_err());
-        append(&mut states, &batch(4, 0, 1, 10));
-        let error = states.check(&batch(3, 50, 1, 11), &[], None).unwrap_err();
-        assert_eq!(error, SequenceError::InvalidProducerEpoch { producer_id: 7, epoch: 3, current: 4 });
-    }
-
-    #[test]
-    fn batches_of_one_append_follow_each_other() {
-        let states = ProducerStates::new();
-        let first = batch(0, 0, 5, 0);
-        assert_eq!(states.check(&batch(0, 5, 5, 5), &[first], None), Ok(Verdict::Append));
-        assert!(states.check(&batch(0, 6, 5, 5), &[first], None).is_err());
-    }
-
-    #[test]
-    fn a_silent_producer_is_forgotten_unless_its_transaction_is_open() {
-        let mut states = ProducerStates::new();
-        append(&mut states, &batch(0, 0, 1, 0));
-        let open = ProducerBatch { producer_id: 8, transactional: true, ..batch(0, 0, 1, 1) };
-        append(&mut states, &open);
-        assert_eq!(states.first_open_txn(), Some(1));
-        states.expire(1099, 100);
-        assert!(states.get(7).is_some());
-        states.expire(5000, 100);
-        assert!(states.get(7).is_none() && states.get(8).is_some());
-        let done = states.end_txn(8, 0, 1, 5, 1200, true).unwrap();
-        assert_eq!((done.first_offset, done.last_offset, states.first_open_txn()), (1, 5, None));
-    }
-}
+mod tests;

@@ -29,7 +29,8 @@ use super::fs::handles::{DEFAULT_LIMIT, Handles};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
 use super::log::{LogReader, Shared, View};
 use super::meta_properties::MetaProperties;
-use super::recovery::{Checked, Names, base_of, check, find_producers, sort_out, swapped_range};
+use super::producer_recovery::find_producers;
+use super::recovery::{Checked, Names, base_of, check, sort_out, swapped_range};
 use super::segment::{LOG, Segment, Shape};
 use crate::common::ids::{Offset, TopicPartition};
 

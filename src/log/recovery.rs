@@ -12,25 +12,25 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::append::producer_batch;
-use super::error::{Damage, RecoveryReport, StorageError};
+use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
-use super::fs::{Entry, FileSystem, OpenMode, read_file, remove_if_there, unshare};
+use super::fs::{Entry, FileSystem, OpenMode, remove_if_there, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{Active, Log, LogOptions, Shared, View, shape};
 use super::order::Order;
+use super::producer_recovery::load_producers;
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, Shape, TIME_INDEX, TXN_INDEX};
-use super::transaction_index::{self, AbortedTxn};
+use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
 use crate::common::ids::Offset;
-use crate::record::{Batch, EndTxnMarker, batches};
+use crate::record::{Batch, batches};
 
 impl Log {
     /// Opens the log in a folder, or creates an empty one. The report says what was scanned, and what was dropped.
@@ -452,150 +452,6 @@ pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>>
     Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
 }
 
-/// Restores the producer state at `log_end`, and repairs the files that disagree with it. Damage is reported in
-/// `notes`. The last value is the offset of the snapshot, or -1 if there was none.
-pub(super) fn load_producers(
-    handles: &Handles,
-    dir: &Path,
-    segments: &[Arc<Segment>],
-    log_end: Offset,
-    trust_absence: bool,
-    notes: &mut Vec<String>,
-) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
-    let found = find_producers(handles, dir, segments, log_end, trust_absence, notes)?;
-    for path in &found.bad {
-        remove_if_there(handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
-    }
-    // Entries that the indexes have and the markers do not were truncated or never completely written.
-    if found.aborted != found.indexed {
-        for (index, segment) in segments.iter().enumerate() {
-            let (base, end) =
-                (segment.base_offset(), segments.get(index + 1).map_or(log_end, |next| next.base_offset()));
-            let here = found.aborted.iter().filter(|txn| (base..end).contains(&txn.last_offset));
-            transaction_index::replace(handles, dir, base, &here.copied().collect::<Vec<_>>())?;
-        }
-    }
-    Ok((found.states, found.aborted, found.snapshot_at))
-}
-
-/// The producer state that was found in a folder.
-#[derive(Debug)]
-pub(super) struct Producers {
-    /// The state of the producers.
-    pub(super) states: ProducerStates,
-    /// The aborted transactions, by the offset of their marker.
-    pub(super) aborted: Vec<AbortedTxn>,
-    /// The aborted transactions according to the transaction indexes.
-    indexed: Vec<AbortedTxn>,
-    /// The offset of the snapshot, or -1 if there was none.
-    snapshot_at: Offset,
-    /// Snapshots that are damaged, or that are ahead of the log's end.
-    bad: Vec<PathBuf>,
-}
-
-/// Restores the producer state at `log_end` from the last valid snapshot and the batches after it. With
-/// `trust_absence`, a log without a snapshot had no producers, because the broker that closed it would have written
-/// one. Changes no file. Damage is reported in `notes`.
-pub(super) fn find_producers(
-    handles: &Handles,
-    dir: &Path,
-    segments: &[Arc<Segment>],
-    log_end: Offset,
-    trust_absence: bool,
-    notes: &mut Vec<String>,
-) -> Result<Producers, StorageError> {
-    let fs = handles.fs().as_ref();
-    let mut bad = Vec::new();
-    let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
-    let mut snapshots: Vec<Offset> =
-        names.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
-    snapshots.sort_unstable();
-    let mut found = None;
-    while found.is_none()
-        && let Some(offset) = snapshots.pop()
-    {
-        let path = producer_snapshot::path(dir, offset);
-        if offset > log_end {
-            bad.push(path);
-            continue;
-        }
-        let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
-        let decoded = producer_snapshot::decode(&bytes.unwrap_or_default()).and_then(|states| match states.end() {
-            // An open transaction beyond the snapshot's offset would hold the last stable offset after the log's end.
-            end if end > offset => Err(Damage(format!("it has offset {}, which is after its own", end - 1))),
-            _ => Ok(states),
-        });
-        match decoded {
-            Ok(states) => found = Some((offset, states)),
-            Err(damage) => {
-                notes.push(format!("{}: {damage}; ignored", path.display()));
-                bad.push(path);
-            }
-        }
-    }
-    let snapshot_at = found.as_ref().map_or(-1, |(offset, _)| *offset);
-    let (from, mut states) = match found {
-        Some(found) => found,
-        None if trust_absence => (log_end, ProducerStates::new()),
-        None => (0, ProducerStates::new()),
-    };
-    let mut aborted = Vec::new();
-    let has_index = names.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
-    let mut known = Vec::new();
-    for segment in segments.iter().filter(|_| has_index) {
-        match transaction_index::load(handles, dir, segment.base_offset()) {
-            Ok(entries) => known.extend(entries),
-            Err(StorageError::Damaged { path, damage }) => notes.push(format!("{}: {damage}", path.display())),
-            Err(error) => return Err(error),
-        }
-    }
-    // A crash during compaction may leave an entry in two files.
-    known.sort_by_key(|txn| txn.last_offset);
-    known.dedup();
-    aborted.extend(known.iter().filter(|txn| txn.last_offset < from));
-    let first = segments.partition_point(|segment| segment.base_offset() <= from).saturating_sub(1);
-    for segment in segments.get(first..).unwrap_or(&[]) {
-        replay(segment, from, log_end, &mut states, &mut aborted)
-            .map_err(StorageError::io("reading", &segment.path()))?;
-    }
-    Ok(Producers { states, aborted, indexed: known, snapshot_at, bad })
-}
-
-/// Updates the producer state with a segment's batches, beginning at `from`.
-fn replay(
-    segment: &Segment,
-    from: Offset,
-    log_end: Offset,
-    states: &mut ProducerStates,
-    aborted: &mut Vec<AbortedTxn>,
-) -> io::Result<()> {
-    if from >= log_end {
-        return Ok(());
-    }
-    let position = segment.position_before(from)?;
-    segment.walk_batches(position, |_, batch| {
-        // A segment before the recovery point is not scanned. Batches with offsets that the log does not have are
-        // ignored.
-        let known = from <= batch.base_offset() && batch.last_offset() < log_end;
-        let producer = producer_batch(batch, batch.base_offset()).filter(|_| known);
-        let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());
-        match (producer, marker) {
-            (Some(producer), Some(marker)) => {
-                let (id, epoch, offset) = (producer.producer_id, producer.epoch, producer.last_offset);
-                let abort = !marker.committed;
-                let done = states.end_txn(id, epoch, marker.coordinator_epoch, offset, producer.timestamp, abort);
-                if let Some(done) = done.filter(|done| done.aborted) {
-                    let stable = states.first_open_txn().unwrap_or(offset + 1);
-                    aborted.push(AbortedTxn::new(done, stable));
-                }
-            }
-            (Some(producer), None) if !batch.is_control() => states.update(&producer),
-            _ => {}
-        }
-        true
-    })
-}
-
 /// Parses the offset at the beginning of a file name.
 pub(super) fn base_of(name: &str) -> Option<Offset> {
     let (digits, rest) = name.split_at_checked(20)?;
@@ -607,6 +463,6 @@ impl Segment {
     pub(super) fn remove_all(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         self.remove()?;
         remove_if_there(fs, &segment::path(dir, self.base_offset(), TXN_INDEX))?;
-        remove_if_there(fs, &producer_snapshot::path(dir, self.base_offset()))
+        producer_snapshot::files(dir, self.base_offset()).iter().try_for_each(|path| remove_if_there(fs, path))
     }
 }

@@ -149,7 +149,7 @@ impl Log {
         let segment = Arc::clone(&self.segments[0]);
         segment.add_suffix(".deleted").map_err(StorageError::io("renaming", &segment.path()))?;
         let base = segment.base_offset();
-        removed.extra.push(producer_snapshot::path(&self.dir, base));
+        removed.extra.extend(producer_snapshot::files(&self.dir, base));
         removed.extra.push(segment::path(&self.dir, base, TXN_INDEX));
         removed.segments.push(segment);
         self.segments.remove(0);

@@ -17,8 +17,8 @@ use super::fs::handles::Handles;
 use super::fs::{Durability, FileSystem, replace_file};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Active, Log};
-use super::producer_snapshot;
 use super::segment::Segment;
+use super::{producer_history, producer_snapshot};
 use crate::common::ids::{Offset, Timestamp};
 
 /// The files that must be synced before the recovery point may move to `up_to`. It runs without access to the log.
@@ -230,11 +230,16 @@ impl Log {
         Ok(())
     }
 
-    /// Saves the producer state as a snapshot at `offset`.
-    fn write_snapshot(&mut self, offset: Offset, durability: Durability) -> Result<(), StorageError> {
-        let path = producer_snapshot::path(&self.dir, offset);
-        let bytes = producer_snapshot::encode(&self.producers);
-        replace_file(self.handles.fs().as_ref(), &path, &bytes, durability).map_err(StorageError::io("writing", &path))
+    /// Saves the producer state as a snapshot at `offset`, with its history.
+    pub(super) fn write_snapshot(&self, offset: Offset, durability: Durability) -> Result<(), StorageError> {
+        let write = |path: PathBuf, bytes: Vec<u8>| {
+            replace_file(self.handles.fs().as_ref(), &path, &bytes, durability)
+                .map_err(StorageError::io("writing", &path))
+        };
+        if let Some(history) = producer_history::encode(&self.producers) {
+            write(producer_history::path(&self.dir, offset), history)?;
+        }
+        write(producer_snapshot::path(&self.dir, offset), producer_snapshot::encode(&self.producers))
     }
 
     /// Returns the job that must run before the recovery point can move to the log end offset, or `None` if it is

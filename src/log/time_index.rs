@@ -73,7 +73,8 @@ impl<'a> TimeIndex<'a> {
             let (before, after) = (self.decode(&pair[0]), self.decode(&pair[1]));
             before.timestamp < after.timestamp && before.offset < after.offset
         });
-        self.whole && ascending && self.last().is_none_or(|last| last.offset < next_offset)
+        let is_valid = self.entries.first().is_none_or(|first| self.decode(first).timestamp >= -1);
+        self.whole && ascending && is_valid && self.last().is_none_or(|last| last.offset < next_offset)
     }
 
     fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> Entry {

@@ -10,9 +10,10 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use super::error::StorageError;
-use super::fs::{OpenMode, with_suffix};
+use super::fs::{Durability, OpenMode, with_suffix};
 use super::log::{Active, Log};
-use super::recovery::load_producers;
+use super::producer_recovery::{find_producers, load_producers};
+use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
 use crate::common::ids::{Offset, Timestamp};
 
@@ -29,13 +30,31 @@ impl Log {
             self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
-        if offset <= self.segments[0].base_offset() || offset <= self.local_log_start {
+        // If a segment begins at the offset, its snapshot is removed with it. The records before it may not replace the
+        // snapshot, because they may be deleted or compacted.
+        let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
+        let producers = match is_first || self.segments.iter().any(|segment| segment.base_offset() == offset) {
+            true => find_producers(&self.handles, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
+            false => ProducerStates::new(),
+        };
+        if is_first {
             // The records of a tiered log in the object store remain.
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
-            return self.restart(offset, log_start, now).map(|()| true);
+            self.restart(offset, log_start, now)?;
+        } else {
+            self.cut(offset, now).inspect_err(|_| self.failed = true)?;
         }
-        self.cut(offset, now).inspect_err(|_| self.failed = true)?;
+        if !producers.is_empty() && self.log_end == offset {
+            self.restore_producers(producers, now).inspect_err(|_| self.failed = true)?;
+        }
         Ok(true)
+    }
+
+    /// Saves the state of the producers at the log's end, and continues with it.
+    fn restore_producers(&mut self, producers: ProducerStates, now: Timestamp) -> Result<(), StorageError> {
+        self.producers = producers;
+        self.write_snapshot(self.log_end, Durability::Lazy)?;
+        self.reload_producers(now)
     }
 
     fn cut(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {

@@ -3,7 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::log::{checkpoint, leader_epoch::LeaderEpochs, partition_metadata, producer_snapshot, transaction_index};
+use crate::log::producer_state::BatchMetadata;
+use crate::log::{
+    checkpoint, leader_epoch::LeaderEpochs, partition_metadata, producer_history, producer_snapshot, transaction_index,
+};
 
 use super::super::Failure;
 use super::super::output::counted;
@@ -38,15 +41,37 @@ pub(super) fn dump_producers(path: &Path, fields: &mut Fields<'_>, findings: &mu
         fields.add("currentTxnFirstOffset", Value::Optional(entry.current_txn_first_offset))?;
         fields.add("lastTimestamp", Value::Int(entry.last_timestamp))?;
         if let Some(batch) = entry.batches.front() {
-            fields.add("firstSequence", Value::Int(batch.first_sequence().into()))?;
-            fields.add("lastSequence", Value::Int(batch.last_sequence.into()))?;
-            fields.add("lastOffset", Value::Int(batch.last_offset))?;
-            fields.add("offsetDelta", Value::Int(batch.offset_delta.into()))?;
-            fields.add("timestamp", Value::Int(batch.timestamp))?;
+            add_batch(fields, batch)?;
         }
         fields.end()?;
     }
     findings.summary = format!(", {}", counted(producers.len() as u64, "producer", "producers"));
+    Ok(())
+}
+
+/// Prints the last batches of the producers as of an offset.
+pub(super) fn dump_history(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
+    let states = producer_history::decode(&fs::read(path)?)?;
+    let producers = states.describe();
+    for (producer_id, entry) in &producers {
+        for batch in &entry.batches {
+            fields.begin("producer_batch", "")?;
+            fields.add("producerId", Value::Int(*producer_id))?;
+            fields.add("producerEpoch", Value::Int(entry.epoch.into()))?;
+            add_batch(fields, batch)?;
+            fields.end()?;
+        }
+    }
+    findings.summary = format!(", {}", counted(producers.len() as u64, "producer", "producers"));
+    Ok(())
+}
+
+fn add_batch(fields: &mut Fields<'_>, batch: &BatchMetadata) -> Result<(), Failure> {
+    fields.add("firstSequence", Value::Int(batch.first_sequence().into()))?;
+    fields.add("lastSequence", Value::Int(batch.last_sequence.into()))?;
+    fields.add("lastOffset", Value::Int(batch.last_offset))?;
+    fields.add("offsetDelta", Value::Int(batch.offset_delta.into()))?;
+    fields.add("timestamp", Value::Int(batch.timestamp))?;
     Ok(())
 }
 

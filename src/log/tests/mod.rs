@@ -4,6 +4,7 @@ mod basics;
 mod compaction;
 mod copies;
 mod crash;
+mod duplicates;
 mod ends;
 mod found;
 mod model;

@@ -1,0 +1,135 @@
+//! The producer history: what a [producer snapshot](super::producer_snapshot) lacks, in `offset.producers`.
+//!
+//! Kafka's snapshot has the last batch of each producer. That is enough for Kafka, which appends a request only after
+//! it has answered the previous one. This broker appends all five batches that a producer has in flight, and must know
+//! each of them as a duplicate after a restart or a truncation. The history is a file of its own, so that Kafka and
+//! its tools can read the snapshot.
+//!
+//! ```text
+//! header: as in the snapshot
+//! entry:  i64 producer id, i16 epoch, i32 last sequence, i64 last offset, i32 offset delta, i64 timestamp,
+//!         i64 time of the producer's last append (-1: that of its records)                              42 bytes
+//! ```
+//! There is an entry for each batch, oldest first. Producers of which the snapshot has everything are left out.
+//!
+//! Crash: it is written before its snapshot, and in the same way. The batches of a producer count only if the last one
+//! is that in the snapshot. If the file is missing or damaged, the batches are read from the log.
+
+use std::path::{Path, PathBuf};
+
+use super::error::Damage;
+use super::producer_snapshot::{self, i64_at, u32_at};
+use super::producer_state::{ProducerBatch, ProducerStates};
+use crate::common::ids::Offset;
+
+const ENTRY_LEN: usize = 42;
+
+/// The size limit of the file, in bytes: five batches for each producer of the largest snapshot.
+pub(super) const MAX_LEN: usize = 5 * producer_snapshot::MAX_LEN;
+
+/// Returns the path of the history at `offset`.
+pub(super) fn path(dir: &Path, offset: Offset) -> PathBuf {
+    dir.join(format!("{offset:020}.producers"))
+}
+
+/// Returns the bytes of the history of `states`; `None` if the snapshot has everything.
+pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
+    let mut all = states.describe();
+    all.retain(|(id, entry)| entry.batches.len() > 1 || states.late_append(*id).is_some());
+    let count = all.iter().map(|(_, entry)| entry.batches.len()).sum();
+    if count == 0 {
+        return None;
+    }
+    let mut bytes = producer_snapshot::begin(count, ENTRY_LEN);
+    for (producer_id, entry) in all {
+        for batch in &entry.batches {
+            bytes.extend_from_slice(&producer_id.to_be_bytes());
+            bytes.extend_from_slice(&entry.epoch.to_be_bytes());
+            bytes.extend_from_slice(&batch.last_sequence.to_be_bytes());
+            bytes.extend_from_slice(&batch.last_offset.to_be_bytes());
+            bytes.extend_from_slice(&batch.offset_delta.to_be_bytes());
+            bytes.extend_from_slice(&batch.timestamp.to_be_bytes());
+            bytes.extend_from_slice(&states.late_append(producer_id).unwrap_or(-1).to_be_bytes());
+        }
+    }
+    Some(producer_snapshot::seal(bytes))
+}
+
+/// Parses a history. The result has only the batches of the producers.
+///
+/// # Errors
+/// Any inconsistency.
+pub fn decode(bytes: &[u8]) -> Result<ProducerStates, Damage> {
+    let mut states = ProducerStates::new();
+    for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
+        let (last_sequence, last_offset, delta) =
+            (u32_at(entry, 10) as i32, i64_at(entry, 14), u32_at(entry, 22) as i32);
+        if !(0..=last_offset).contains(&i64::from(delta)) {
+            return Err(Damage(format!("producer history: a batch of {delta} + 1 records ends at {last_offset}")));
+        }
+        let batch = ProducerBatch {
+            producer_id: i64_at(entry, 0),
+            epoch: i16::from_be_bytes([entry[8], entry[9]]),
+            first_sequence: last_sequence.wrapping_sub(delta) & i32::MAX,
+            last_sequence,
+            first_offset: last_offset - i64::from(delta),
+            last_offset,
+            timestamp: i64_at(entry, 26),
+            transactional: false,
+        };
+        states.update(&batch);
+        states.note_append_time(&batch, i64_at(entry, 34));
+    }
+    Ok(states)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NOW: i64 = 1_700_000_000_000;
+
+    proptest! {
+        #[test]
+        fn snapshot_and_history_together_have_the_whole_state(
+            appends in proptest::collection::vec((0i64..4, 1i32..9, any::<bool>()), 0..40),
+        ) {
+            let (mut states, mut end) = (ProducerStates::new(), 0);
+            for (producer_id, len, is_old) in appends {
+                let first_sequence = states.get(producer_id).map_or(0, |entry| entry.last_sequence() + 1);
+                let batch = ProducerBatch {
+                    producer_id,
+                    epoch: 3,
+                    first_sequence,
+                    last_sequence: first_sequence + len - 1,
+                    first_offset: end,
+                    last_offset: end + i64::from(len) - 1,
+                    timestamp: if is_old { end } else { NOW },
+                    transactional: false,
+                };
+                states.update(&batch);
+                states.note_append_time(&batch, NOW);
+                end = batch.last_offset + 1;
+            }
+            let mut restored = producer_snapshot::decode(&producer_snapshot::encode(&states)).unwrap();
+            if let Some(history) = encode(&states) {
+                restored.add_history(decode(&history).unwrap());
+            }
+            restored.expire(NOW + 999, 1_000);
+            prop_assert_eq!(&restored, &states);
+            restored.expire(NOW + 1_000, 1_000);
+            prop_assert!(restored.is_empty());
+        }
+
+        #[test]
+        fn random_entries_never_panic(entries in proptest::collection::vec(any::<u8>(), 3 * ENTRY_LEN)) {
+            let mut bytes = producer_snapshot::begin(3, ENTRY_LEN);
+            bytes.extend(entries);
+            if let Ok(states) = decode(&producer_snapshot::seal(bytes)) {
+                prop_assert!(!states.is_empty());
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Each batch that a producer may have in flight is known as a duplicate, whatever happened to the log since.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::*;
+use crate::log::fs::memory::MemoryFs;
+use crate::log::producer_history;
+
+/// When the records of a backfill were created.
+const LONG_AGO: Timestamp = 1_357_000_000_000;
+
+struct Story {
+    fs: SharedFs,
+    log: Log,
+    timestamp: Timestamp,
+}
+
+impl Story {
+    /// Returns a log with the batches 0 to 9 of a producer, each of two records.
+    fn new(timestamp: Timestamp) -> Story {
+        let memory = MemoryFs::new();
+        memory.set_now(NOW);
+        let fs: SharedFs = Arc::new(memory);
+        let mut story = Story { log: open(&fs, small()).0, fs, timestamp };
+        story.send(0..10, false);
+        story
+    }
+
+    fn send(&mut self, batches: Range<i32>, are_duplicates: bool) {
+        for number in batches {
+            let producer = ProducerState { id: 7, epoch: 0, base_sequence: 2 * number };
+            let batch = build(self.timestamp, &["ebb", "flow"], Compression::NONE, producer);
+            let appended = self.log.append_as_leader(batch, 0, NOW).unwrap();
+            assert_eq!((appended.first_offset, appended.duplicate), (2 * Offset::from(number), are_duplicates));
+        }
+    }
+
+    fn restart(&mut self, clean: bool) {
+        if clean {
+            self.log.close(NOW).unwrap();
+        }
+        let log_start_offset = self.log.log_start_offset();
+        self.log =
+            Log::open(LogOptions { clean, log_start_offset, ..options(&self.fs, "/flights-0", small()) }).unwrap().0;
+    }
+
+    /// Closes the segment, and removes it with all its records.
+    fn delete_all(&mut self) {
+        self.log.roll(NOW).unwrap();
+        self.log.delete_records(20);
+        self.log.enforce_retention(NOW, 20).unwrap().delete().unwrap();
+    }
+}
+
+#[test]
+fn five_batches_are_duplicates_after_any_sequence_of_restarts_rolls_and_truncations() {
+    let events: [fn(&mut Story); 6] = [
+        |story| story.restart(true),
+        |story| story.restart(false),
+        |story| story.log.roll(NOW).unwrap(),
+        |story| {
+            story.send(10..14, false);
+            story.log.truncate_to(20, NOW).unwrap();
+        },
+        Story::delete_all,
+        |story| story.log.expire_producers(NOW + 1_000),
+    ];
+    for (timestamp, sequence) in [NOW, LONG_AGO].into_iter().flat_map(|time| (0..6 * 6 * 6).map(move |at| (time, at))) {
+        let mut story = Story::new(timestamp);
+        let chosen = [sequence / 36, sequence / 6 % 6, sequence % 6];
+        println!("records of {timestamp}, events {chosen:?}");
+        chosen.into_iter().for_each(|event| events[event](&mut story));
+        story.send(5..10, true);
+        story.send(10..11, false);
+    }
+}
+
+#[test]
+fn a_snapshot_without_its_history_is_completed_from_the_log() {
+    for (rolls, damage) in [(false, None), (true, None), (true, Some(&b"torn"[..]))] {
+        let mut story = Story::new(NOW);
+        if rolls {
+            story.log.roll(NOW).unwrap();
+        }
+        story.log.close(NOW).unwrap();
+        let path = producer_history::path(Path::new("/flights-0"), 20);
+        story.fs.remove_file(&path).unwrap();
+        if let Some(bytes) = damage {
+            crate::log::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::log::fs::Durability::Lazy).unwrap();
+        }
+        story.log = Log::open(LogOptions { clean: true, ..options(&story.fs, "/flights-0", small()) }).unwrap().0;
+        story.send(5..10, true);
+    }
+}
+
+#[test]
+fn a_producer_of_old_records_expires_by_the_time_of_its_last_append() {
+    let mut story = Story::new(LONG_AGO);
+    let expiration = story.log.config().producer_id_expiration_ms;
+    story.log.expire_producers(NOW + expiration - 1);
+    story.send(9..10, true);
+    story.log.expire_producers(NOW + expiration);
+    assert!(story.log.producers().is_empty());
+}
