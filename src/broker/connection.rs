@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 
 use super::Listener;
+use super::refused_batches::RefusedBatches;
 use crate::common::metrics::connections::OpenConnection;
 use crate::common::principal::Principal;
 use crate::protocol::{Frame, Str};
@@ -68,7 +69,7 @@ pub struct Connection {
     pub(super) _counted: Option<OpenConnection>,
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) turn: tokio::sync::Mutex<RefusedBatches>,
 }
 
 impl Connection {

@@ -41,6 +41,7 @@ mod node;
 mod partitions;
 mod peers;
 mod publisher;
+mod refused_batches;
 mod remote_store;
 mod request_faults;
 pub mod schemas;

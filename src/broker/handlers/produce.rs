@@ -12,6 +12,7 @@
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests of the connection are handled meanwhile
 //!   records   exactly one batch per partition; only Kafka's tools may write to internal topics
 //!   a repeat  of one of a producer's last five batches gets the offset of the original, and waits in the same way
+//!   in order  an idempotent producer's batches after one with a retriable error get that error: `refused_batches.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
 //!             to the transaction: `broker/first_batches.rs`. Such a batch needs a transactional id in the request
@@ -30,6 +31,7 @@ use crate::broker::coordinators::Transactions;
 use crate::broker::coordinators::first_batches::{Guarded, Joining};
 use crate::broker::metadata::{ClusterMetadata, TopicRef};
 use crate::broker::partitions::Partitions;
+use crate::broker::refused_batches::Sequence;
 use crate::common::ids::{TopicPartition, Uuid};
 use crate::common::metrics::traffic::Flow;
 use crate::log::{Admission, AppendError, FirstBatch, Guard, Origin};
@@ -72,7 +74,7 @@ pub(super) async fn handle(
     context.count_bytes(PRODUCER_BYTE_RATE, records.map(|records| records.len()).sum());
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut pending = Vec::new();
-    let turn = context.connection.turn.lock().await;
+    let mut turn = context.connection.turn.lock().await;
     let transaction = match &request.transactional_id {
         Some(id) => Some(guards(partitions, context, id, &request.topic_data).await),
         None => None,
@@ -84,7 +86,10 @@ pub(super) async fn handle(
                 -1..=1 => transaction.as_ref().and_then(|guards| guards.as_ref().err().copied()),
                 _ => Some(ErrorCode::INVALID_REQUIRED_ACKS),
             };
-            results.push(match refused {
+            let first = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
+            let sequence = first.and_then(|batch| Sequence::of(&batch));
+            let named = (topic.name.clone(), topic.topic_id, data.index);
+            let result = match refused.or_else(|| turn.check(&named, sequence?)) {
                 Some(code) => refuse(data.index, code, None),
                 None => {
                     let of = topic_ref(context, &topic.name, topic.topic_id);
@@ -94,7 +99,11 @@ pub(super) async fn handle(
                     pending.extend(wait.map(|(partition, append)| Pending { place, partition, append }));
                     response
                 }
-            });
+            };
+            if let Some(sequence) = sequence {
+                turn.note(named, sequence, result.error_code);
+            }
+            results.push(result);
         }
         responses.push(TopicProduceResponse {
             name: topic.name,
