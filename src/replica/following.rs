@@ -86,13 +86,18 @@ impl Partition {
         if let Some(traffic) = self.traffic() {
             traffic.add(Flow::ReplicationIn, data.records.len() as u64);
         }
+        // DeleteRecords may set the log start offset inside a batch, which the leader sends as a whole.
+        let log_start = inner.log.log_start_offset();
+        let first = batches(&data.records).next().and_then(Result::ok);
+        let straddling = first.filter(|batch| batch.base_offset() < at.offset && at.offset <= batch.last_offset());
+        if let Some(batch) = straddling.filter(|batch| log_start == at.offset && batch.verify_crc().is_ok()) {
+            inner.log.truncate_fully_and_start_at(batch.base_offset(), now)?;
+        }
         let result = append_in_pieces(&mut inner.log, data.records, now);
         let log_end = inner.log.log_end_offset();
         let grown = log_end > at.offset;
-        if data.log_start_offset > inner.log.log_start_offset() {
-            inner.log.delete_records(data.log_start_offset);
-        }
-        let known = self.high_watermark();
+        inner.log.delete_records(data.log_start_offset.max(log_start));
+        let known = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
         if high_watermark > known {
             self.high_watermark.store(high_watermark, Ordering::Release);
@@ -184,7 +189,8 @@ impl Partition {
     fn cut(&self, inner: &mut Inner, to: Offset, now: Timestamp) -> Result<(), FollowError> {
         let (id, from, high_watermark) = (&self.id, inner.log.log_end_offset(), self.high_watermark());
         if to < high_watermark {
-            tracing::warn!(partition = %id, from, to, high_watermark, "truncating below the high watermark: the leader lacks committed records");
+            let leader = self.leader_id();
+            tracing::error!(partition = %id, from, to, high_watermark, leader, "truncating below the high watermark: the leader lacks committed records, which are lost");
         } else if to < from {
             tracing::info!(partition = %id, from, to, "truncating records that the leader lacks");
         }
