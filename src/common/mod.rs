@@ -17,5 +17,7 @@ pub mod principal;
 pub mod quota;
 pub mod runs;
 pub mod shutdown;
+#[cfg(test)]
+pub(crate) mod soak;
 pub mod token_bucket;
 pub mod transport;

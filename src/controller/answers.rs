@@ -23,23 +23,28 @@ impl Controller {
         let us = &self.core.node;
         let (meant, of) = (way.target_directory_id, us.directory_id);
         if way.target_id != us.id || !(meant == of || meant.is_zero() || of.is_zero()) {
-            tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a request for another controller");
-            return Err(ErrorCode::INVALID_VOTER_KEY);
+            return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
         if self.core.votes_alone() {
-            tracing::warn!(sender = way.sender_id, "rejected a quorum request: this controller is the only voter");
-            return Err(ErrorCode::INCONSISTENT_VOTER_SET);
+            return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
         let known = self.core.voter(way.sender_id).map_or(Uuid::ZERO, |voter| voter.directory_id);
         if !(known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero()) {
-            tracing::warn!(sender = way.sender_id, "rejected a voter whose log directory id has changed");
-            return Err(ErrorCode::INVALID_VOTER_KEY);
+            return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
         }
         self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
         Ok(())
     }
 
-    /// Handles a candidate's vote request.
+    /// Returns the error, and logs it once for each sender and reason: a sender repeats its request many times a second.
+    fn reject(&self, way: &QuorumWay, code: ErrorCode, reason: &'static str) -> Result<(), ErrorCode> {
+        if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
+            tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");
+        }
+        Err(code)
+    }
+
+    /// Handles a candidate's request for a vote or a pre-vote.
     pub async fn handle_vote(&self, request: QuorumVoteRequest) -> QuorumVoteResponse {
         let refuse = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
         if let Err(code) = self.take(&request.way) {
@@ -49,6 +54,14 @@ impl Controller {
             Ok(request) => request,
             Err(error) => return refuse(unreadable(&error)),
         };
+        let is_pre_vote = request.vote.leader_id.voted_for.is_none();
+        let is_rival = self.core.peers.candidacy.lock().as_ref().is_some_and(|own| own.refuses(&request.vote));
+        if is_pre_vote || is_rival {
+            // This waits for the disk, so a vote that is being saved counts.
+            let Some(state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+            let state = wire::encode_vote_response(&state);
+            return QuorumVoteResponse { granted: false, has_leader: self.core.has_leader(), ..state };
+        }
         match self.core.raft().vote(request).await {
             Ok(response) => {
                 if response.vote_granted {

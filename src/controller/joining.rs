@@ -168,7 +168,10 @@ pub(super) async fn join(core: Arc<Core>) {
         wants_vote &= core.joining.wants_vote || matches!(standing, Standing::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= SILENCE;
         let pause = match standing {
-            Standing::Leads => core.update_address().await.is_err().then_some(REST.1),
+            Standing::Leads => {
+                let updated = core.complete_voter_change().await.and(core.update_address().await);
+                updated.is_err().then_some(REST.1)
+            }
             Standing::Votes if is_in => None,
             Standing::Observes if is_in && !silent && !wants_vote => Some(SILENCE),
             _ => Some(match core.next_node(next) {

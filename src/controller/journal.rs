@@ -34,7 +34,7 @@ use super::snapshot::{self, SnapshotId};
 use super::types::{Content, Entry, LogId, StoredMembership, Vote, Voter, log_id, membership};
 use super::{SnapshotLimits, vote};
 use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::log::fs::{Durability, SharedFs};
+use crate::log::fs::SharedFs;
 use crate::log::roll::{FlushJob, Synced};
 use crate::log::{Log, LogConfig, LogDir};
 use crate::metadata::topic_name::METADATA_TOPIC;
@@ -551,12 +551,6 @@ impl Journal {
             _ if term > 0 => Some(vote::undecided(term)),
             vote => vote,
         })
-    }
-
-    /// Saves the vote.
-    pub(super) fn set_vote(&self, vote: &Vote, directory: Uuid, durable: bool) -> Result<(), ControllerError> {
-        let durability = if durable { Durability::Synced } else { Durability::Lazy };
-        vote::write(self.fs.as_ref(), self.log.dir(), vote, directory, durability)
     }
 
     /// Syncs and closes the log.

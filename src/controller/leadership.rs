@@ -4,11 +4,10 @@
 //! then has everything that earlier leaders committed. Before it announces its leadership, it also writes the initial
 //! records of a new cluster.
 //!
-//! A voter that gets no requests from a leader starts an election after a random time.
-//!
 //! A leader that got no response from a majority for the length of an election stops announcing its leadership, because
-//! there may be another leader. It continues to send requests, and announces its leadership again when a majority
-//! responds.
+//! there may be another leader. If that lasts as long again, it resigns: it sends no more heartbeats and entries, which
+//! would keep voters from an election if only their responses are lost. openraft cannot step down by itself, so the node
+//! asks the voters for their state instead. If a majority responds, it continues, and learns whether it was replaced.
 //!
 //! openraft does nothing else while it waits for the disk, and a disk that is busy with records can take a second to sync
 //! the log. So a leader then sends signs of life instead of heartbeats, and followers respond to them at once. If one
@@ -19,11 +18,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 
-use super::Core;
 use super::types::{Vote, Voter, epoch};
+use super::{Core, election};
 use crate::common::ids::{LeaderEpoch, NodeId};
 use crate::metadata::{Image, Refusal};
 
@@ -42,16 +39,16 @@ pub struct Leadership {
 }
 
 /// How long a leader may wait for one operation of its disk.
-const SLOWEST_DISK: Duration = Duration::from_secs(5);
+pub(super) const SLOWEST_DISK: Duration = Duration::from_secs(5);
 
 impl Core {
-    /// Returns whether this node has accepted the leader of this vote, and its disk works.
+    /// Returns whether this node has accepted the leader of this vote or is about to, and its disk works.
     pub(super) fn follows(&self, vote: &Vote) -> bool {
-        vote.committed && self.raft().server_metrics().borrow().vote == *vote && self.store.failure.lock().is_none()
+        vote.committed && self.raft().server_metrics().borrow().vote <= *vote && self.store.failure.lock().is_none()
     }
 
     /// Returns the term in which this node is the leader, if it is.
-    fn leading_term(&self) -> Option<u64> {
+    pub(super) fn leading_term(&self) -> Option<u64> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
@@ -77,17 +74,29 @@ impl Core {
     fn is_left_alone(&self) -> bool {
         let silent = self.raft().data_metrics().borrow().millis_since_quorum_ack;
         let patience = self.timing.election.1 * 2;
-        silent.is_some_and(|silent| u128::from(silent) > patience.as_millis()) && !self.is_followed_within(patience)
+        let is_silent = silent.is_some_and(|silent| u128::from(silent) > patience.as_millis());
+        self.peers.has_resigned() || is_silent && !self.is_followed_within(patience)
     }
 
     /// Returns whether a majority responded within this time, also to signs of life.
     fn is_followed_within(&self, time: Duration) -> bool {
-        let voters = self.other_voters();
-        let following = voters.iter().filter(|voter| self.peers.has_answered_within(voter.id, time)).count();
-        (following + 1) * 2 > voters.len() + 1
+        self.is_majority(|id| self.peers.has_answered_within(id, time))
     }
 
-    fn other_voters(&self) -> Vec<Voter> {
+    /// Returns whether a majority responded within this time, also to probes.
+    fn is_reached_within(&self, time: Duration) -> bool {
+        let is_probed = |id| self.peers.probed.lock().get(&id).is_some_and(|at| self.clock.monotonic() < *at + time);
+        self.is_majority(|id| self.peers.has_answered_within(id, time) || is_probed(id))
+    }
+
+    /// Returns whether this node and the voters for which `counts` is true are a majority.
+    fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let voters = self.other_voters();
+        (voters.iter().filter(|voter| counts(voter.id)).count() + 1) * 2 > voters.len() + 1
+    }
+
+    /// Returns the voters besides this node.
+    pub(super) fn other_voters(&self) -> Vec<Voter> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -104,10 +113,17 @@ impl Core {
         let is_silent = |voter: &Voter| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
         for voter in self.other_voters().into_iter().filter(|voter| to_all || is_silent(voter)) {
             let core = self.clone();
-            self.spawn(async move {
-                tokio::select! {
-                    () = core.peers.show_life(&voter, vote) => {}
-                    () = core.clock.sleep(core.timing.answer) => {}
+            self.spawn_request(async move { core.peers.show_life(&voter, vote).await });
+        }
+    }
+
+    /// Asks each voter for its state, and records that it has responded. A voter does not take this for a heartbeat.
+    fn probe_voters(self: &Arc<Core>) {
+        for voter in self.other_voters() {
+            let core = self.clone();
+            self.spawn_request(async move {
+                if core.peers.request_vote(&voter, &election::pre_vote()).await.is_some() {
+                    core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
                 }
             });
         }
@@ -213,15 +229,26 @@ pub(super) async fn beat(core: Arc<Core>) {
     let mut metrics = core.raft().server_metrics();
     // The disk operation that openraft waits for, and for how many heartbeats it has waited.
     let mut awaited = (0, 0);
+    // For how many heartbeats no majority has responded. Time in which this process is paused does not count.
+    let mut unanswered = 0u32;
+    let patience = core.timing.election.1 * 2;
     loop {
         metrics.mark_unchanged();
         let leads = core.leading_term().is_some() && core.has_others();
+        if !leads {
+            unanswered = 0;
+            core.peers.set_resigned(false);
+        }
         tokio::select! {
             _ = raised.changed() => metrics = core.raft().server_metrics(),
             () = async { core.clock.sleep(core.timing.heartbeat).await }, if leads => {
                 let operation = core.store.awaited.load(Ordering::Relaxed);
                 awaited = (operation, if operation == awaited.0 { awaited.1 + 1 } else { 0 });
-                if operation == 0 {
+                unanswered = if core.is_reached_within(patience) { 0 } else { unanswered.saturating_add(1) };
+                core.peers.set_resigned(core.timing.heartbeat * unanswered > patience);
+                if core.peers.has_resigned() {
+                    core.probe_voters();
+                } else if operation == 0 {
                     // This fails only if openraft has stopped.
                     let _ = core.raft().trigger().heartbeat().await;
                     core.spawn(show_life_if_alive(core.clone()));
@@ -242,7 +269,7 @@ async fn show_life_if_alive(core: Arc<Core>) {
     let raft = core.raft();
     tokio::select! {
         alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.show_life(false) },
-        () = core.clock.sleep(core.timing.answer) => {}
+        () = core.clock.sleep(core.timing.election.1) => {}
     }
 }
 
@@ -259,38 +286,6 @@ async fn ended(core: &Arc<Core>) {
                     tracing::warn!(%error, "the metadata quorum cannot continue yet");
                 }
             }
-        }
-    }
-}
-
-/// Starts an election whenever the requests of a leader end, until the controller stops.
-pub(super) async fn stand(core: Arc<Core>) {
-    let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
-    let mut random = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
-    let (spread, patience) = core.timing.election;
-    let mut raised = core.raised.subscribe();
-    let mut metrics = core.raft().server_metrics();
-    loop {
-        let (follows, has_leader) = {
-            let metrics = metrics.borrow_and_update();
-            let mut voters = metrics.membership_config.voter_ids();
-            let follows = metrics.state != ServerState::Leader && voters.any(|id| id == core.node.id);
-            (follows, metrics.vote.committed)
-        };
-        let drawn = spread.mul_f64(random.random_range(0.0..1.0));
-        // If there was no leader before, an election was not won. Then it is enough to wait until it is over on all
-        // nodes.
-        let wait: Duration = if has_leader { patience + drawn } else { spread / 2 + drawn };
-        tokio::select! {
-            () = async { core.clock.sleep(wait).await }, if follows => {
-                // This fails only if openraft has stopped.
-                let _ = core.raft().trigger().elect().await;
-            }
-            () = core.contact.notified() => {}
-            changed = metrics.changed() => if changed.is_err() {
-                let _ = raised.changed().await;
-                metrics = core.raft().server_metrics();
-            },
         }
     }
 }

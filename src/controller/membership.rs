@@ -156,6 +156,19 @@ impl Core {
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
     }
 
+    /// Completes a change of the voters that an earlier leader began. Until then each decision needs a majority of both
+    /// the old and the new voters.
+    pub(super) async fn complete_voter_change(&self) -> Result<(), Refusal> {
+        let is_joint =
+            || self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().len() > 1;
+        if !is_joint() {
+            return Ok(());
+        }
+        let _alone = self.members.lock().await;
+        self.deciding_term().ok_or_else(|| self.not_controller())?;
+        if is_joint() { self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
+    }
+
     async fn change(&self, change: ChangeMembers<NodeId, Voter>) -> Result<(), Refusal> {
         let changed = self.raft().change_membership(change, true).await;
         changed.map(|_: openraft::raft::ClientWriteResponse<Types>| ()).map_err(|error| self.refused(&error))

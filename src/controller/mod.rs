@@ -12,7 +12,8 @@
 //! | how entries, snapshots and votes are stored, and what a crash leaves | `journal`, `snapshot`, `vote`, `control` |
 //! | how openraft reads and writes them | `storage`, `state_machine` |
 //! | how controllers communicate | [`network`], `transport`, `wire`, `answers` |
-//! | the leader, and when it may decide | `leadership` |
+//! | how a leader is elected | `election` |
+//! | the leader, when it may decide, and when it resigns | `leadership` |
 //! | the voters and observers | `membership` |
 //! | how a cluster begins, and how a node joins it | `founding`, `joining` |
 //! | what happens when the disk accepts no writes | `revival` |
@@ -26,6 +27,7 @@
 mod answers;
 mod batches;
 mod control;
+mod election;
 mod error;
 mod founding;
 mod joining;
@@ -48,6 +50,7 @@ mod types;
 mod vote;
 mod wire;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -112,6 +115,8 @@ struct Core {
     last_contact: Mutex<Duration>,
     /// The last other node that sent requests as the leader, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
+    /// Why the last rejected request of each node was rejected.
+    rejected: Mutex<HashMap<NodeId, &'static str>>,
     /// Locked while a change is decided, written and applied, so that changes run one after another.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Locked during a membership change, because openraft rejects a second one at the same time.
@@ -175,6 +180,7 @@ impl Controller {
             contact: Notify::new(),
             last_contact: Mutex::default(),
             last_leader_contact: Mutex::default(),
+            rejected: Mutex::default(),
             bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
             turn: Arc::default(),
             members: tokio::sync::Mutex::default(),
@@ -192,7 +198,7 @@ impl Controller {
         });
         core.spawn(leadership::follow(core.clone()));
         core.spawn(leadership::beat(core.clone()));
-        core.spawn(leadership::stand(core.clone()));
+        core.spawn(election::stand(core.clone()));
         core.spawn(joining::join(core.clone()));
         if is_new && is_first_voter {
             core.found().await?;
@@ -324,6 +330,17 @@ impl Core {
                 biased;
                 () = tasks.begun() => {}
                 () = task => {}
+            }
+        });
+    }
+
+    /// Sends a request in the background, and waits for its response for a limited time.
+    fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
+        let timeout = self.clock.sleep(self.timing.answer);
+        self.spawn(async move {
+            tokio::select! {
+                () = request => {}
+                () = timeout => {}
             }
         });
     }

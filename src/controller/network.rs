@@ -10,6 +10,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable};
@@ -21,6 +22,7 @@ use openraft::raft::{
 use openraft::{AnyError, RaftNetwork, RaftNetworkFactory, SnapshotSegmentId};
 use parking_lot::{Mutex, RwLock};
 
+use super::election::Candidacy;
 use super::types::{Types, Vote, Voter};
 use super::wire;
 use crate::common::clock::SharedClock;
@@ -60,6 +62,12 @@ pub(super) struct Peers {
     answered: RwLock<HashMap<NodeId, Answered>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
+    /// The election in which this node is a candidate.
+    pub(super) candidacy: Mutex<Option<Candidacy>>,
+    /// Whether this node leads for openraft, but sends no entries (`leadership`).
+    resigned: AtomicBool,
+    /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
+    pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
 }
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
@@ -88,7 +96,45 @@ impl Peers {
             addresses: RwLock::new(addresses),
             answered: RwLock::default(),
             lost: Mutex::default(),
+            candidacy: Mutex::default(),
+            resigned: AtomicBool::new(false),
+            probed: Mutex::default(),
         }
+    }
+
+    /// Returns whether this node has resigned as the leader.
+    pub(super) fn has_resigned(&self) -> bool {
+        self.resigned.load(Ordering::Relaxed)
+    }
+
+    /// Records whether this node has resigned as the leader.
+    pub(super) fn set_resigned(&self, resigned: bool) {
+        if !self.resigned.swap(resigned, Ordering::Relaxed) && resigned {
+            tracing::warn!(node = self.us.id, "resigning as the quorum's leader: no majority of the voters responds");
+        }
+    }
+
+    /// Fails if this node must not send requests as the leader.
+    fn check_leads(&self) -> Result<(), Unreachable> {
+        if self.has_resigned() { Err(unreachable("this leader has resigned")) } else { Ok(()) }
+    }
+
+    /// Returns the vote that a voter has granted to this request already.
+    pub(super) fn granted(&self, voter: NodeId, request: &VoteRequest<NodeId>) -> Option<VoteResponse<NodeId>> {
+        self.candidacy.lock().as_ref()?.granted(voter, request)
+    }
+
+    /// Requests a vote or a pre-vote, once. Returns the response, and whether the voter has a leader.
+    pub(super) async fn request_vote(
+        &self,
+        to: &Voter,
+        request: &VoteRequest<NodeId>,
+    ) -> Option<(VoteResponse<NodeId>, bool)> {
+        let to = self.located(to);
+        let message = wire::encode_vote_request(self.way(&to), request);
+        let response = self.ask(&to, self.network.vote(&to, message)).await.ok()?;
+        response.error_code.ok().ok()?;
+        Some((wire::read_vote_response(&response).ok()?, response.has_leader))
     }
 
     /// Records a controller's address.
@@ -216,6 +262,7 @@ impl RaftNetwork<Types> for Way {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<NodeId>> {
+        self.peers.check_leads()?;
         let message = wire::encode_append(self.peers.way(&self.target), &request);
         let to = self.peers.located(&self.target);
         let response = self.peers.ask(&to, self.peers.network.append(&to, message)).await?;
@@ -233,6 +280,7 @@ impl RaftNetwork<Types> for Way {
         request: InstallSnapshotRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<InstallSnapshotResponse<NodeId>, InstallSnapshotError> {
+        self.peers.check_leads()?;
         let (id, offset) = (request.meta.snapshot_id.clone(), request.offset);
         let message = wire::encode_snapshot(self.peers.way(&self.target), request).map_err(unreachable)?;
         let to = self.peers.located(&self.target);
@@ -248,6 +296,9 @@ impl RaftNetwork<Types> for Way {
 
     /// Repeats the request until there is a response. openraft cancels it when the election is over.
     async fn vote(&mut self, request: VoteRequest<NodeId>, _: RPCOption) -> RpcResult<VoteResponse<NodeId>> {
+        if let Some(granted) = self.peers.granted(self.target.id, &request) {
+            return Ok(granted);
+        }
         let mut waits = waits();
         loop {
             let message = wire::encode_vote_request(self.peers.way(&self.target), &request);

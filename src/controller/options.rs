@@ -59,8 +59,7 @@ impl QuorumTiming {
             timing.election.1 = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
         }
         timing.heartbeat = timing.heartbeat.min(timing.election.1 / 4);
-        // A follower whose response is lost still gets another request before it gives up the leader.
-        timing.answer = timing.election.1 * 2 / 3;
+        timing.answer = timing.answer.max(timing.election.1 * 2 / 3);
         timing
     }
 
@@ -69,22 +68,24 @@ impl QuorumTiming {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "strandline".to_owned(),
-            // `leadership::beat` sends heartbeats. openraft would use this interval as the timeout of its requests too.
+            // `leadership::beat` sends heartbeats.
             enable_heartbeat: false,
-            heartbeat_interval: millis(self.answer),
+            heartbeat_interval: 1,
             // The first is how long openraft waits for votes, the second how long it rejects other candidates.
             election_timeout_min: millis(self.election.1 - Duration::from_millis(1)),
             election_timeout_max: millis(self.election.1),
             install_snapshot_timeout: millis(self.request),
             snapshot_policy: SnapshotPolicy::Never,
-            // `leadership::stand` starts elections. openraft draws each node's random time only once, so two nodes with
+            // `election::stand` starts elections. openraft draws each node's random time only once, so two nodes with
             // similar times would split the votes again and again.
             enable_elect: false,
             max_in_snapshot_log_to_keep: if alone { 0 } else { KEPT_FOR_OTHERS },
             ..Config::default()
         };
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
-        Ok(Arc::new(config))
+        // openraft uses this interval as the timeout of its requests. It need not be below the election timeout, because
+        // a follower gets signs of life while its response is awaited.
+        Ok(Arc::new(Config { heartbeat_interval: millis(self.answer), ..config }))
     }
 }
 
@@ -93,7 +94,7 @@ impl Default for QuorumTiming {
     fn default() -> QuorumTiming {
         QuorumTiming {
             heartbeat: Duration::from_millis(75),
-            answer: Duration::from_millis(200),
+            answer: Duration::from_secs(1),
             election: (Duration::from_millis(150), Duration::from_millis(300)),
             request: Duration::from_secs(30),
             seed: None,

@@ -20,7 +20,7 @@ use super::types::{Entry, LogId, StorageFault, Types, Vote, Voter};
 use super::vote;
 use crate::common::clock::SharedClock;
 use crate::common::shutdown::Shutdown;
-use crate::log::fs::SharedFs;
+use crate::log::fs::{Durability, SharedFs};
 
 /// How many bytes of entries are sent at once.
 const SENT_AT_ONCE: usize = 1 << 20;
@@ -52,7 +52,7 @@ pub(super) struct Store {
     pub(super) voters: Vec<Voter>,
     /// The number of the disk operation that openraft waits for, or 0.
     pub(super) awaited: AtomicU64,
-    /// How long each such operation takes longer.
+    /// How long each sync of such an operation takes.
     #[cfg(test)]
     pub(super) delay: Mutex<std::time::Duration>,
 }
@@ -89,15 +89,16 @@ impl Store {
         done.unwrap_or_else(|| Err(ControllerError::Ended("its runtime is gone".to_owned())))
     }
 
-    /// Runs a disk operation that openraft waits for: it does nothing else meanwhile.
+    /// Runs a disk operation with this many `syncs` that openraft waits for: it does nothing else meanwhile.
     async fn work_awaited(
         self: &Arc<Self>,
+        #[cfg_attr(not(test), expect(unused_variables))] syncs: u32,
         job: impl FnOnce(&Store) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), ControllerError> {
         let _awaited = Awaited::begin(self);
         #[cfg(test)]
         {
-            let delay = *self.delay.lock();
+            let delay = *self.delay.lock() * syncs;
             if !delay.is_zero() {
                 crate::common::clock::SystemClock::shared().sleep(delay).await;
             }
@@ -141,7 +142,7 @@ impl LogStore {
         &self,
         change: impl FnOnce(&Store) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), StorageFault> {
-        let done = self.0.work_awaited(change).await;
+        let done = self.0.work_awaited(1, change).await;
         done.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
     }
 }
@@ -185,9 +186,10 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = *vote;
         let write = move |store: &Store| {
             let directory = vote::directory_of(&vote, store.voters.iter());
-            store.journal.lock().set_vote(&vote, directory, store.durable)
+            let durability = if store.durable { Durability::Synced } else { Durability::Lazy };
+            vote::write(store.fs.as_ref(), &store.dir, &vote, directory, durability)
         };
-        let done = self.0.work_awaited(write).await;
+        let done = self.0.work_awaited(2, write).await;
         done.map_err(|error| StorageIOError::write_vote(self.0.failed(&error)).into())
     }
 

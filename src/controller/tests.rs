@@ -4,6 +4,7 @@
 //! seconds for the quorum.
 
 mod alone;
+mod elections;
 mod joining;
 mod quorum;
 mod several;

@@ -10,6 +10,8 @@ pub(super) struct Quorum {
     pub(super) disks: HashMap<NodeId, MemoryFs>,
     pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
     pub(super) limits: SnapshotLimits,
+    /// How long a sync of each disk takes.
+    syncs: HashMap<NodeId, Duration>,
 }
 
 impl Quorum {
@@ -23,6 +25,7 @@ impl Quorum {
             disks,
             nodes: HashMap::new(),
             limits,
+            syncs: HashMap::new(),
         };
         for id in ids {
             quorum.run(id).await;
@@ -33,7 +36,16 @@ impl Quorum {
     pub(super) async fn run(&mut self, id: NodeId) {
         let ids = self.ids.clone();
         let node = start(&self.disks[&id], &self.clock, self.limits, (&self.net, id, &ids)).await.unwrap();
+        *node.core.store.delay.lock() = self.syncs.get(&id).copied().unwrap_or_default();
         self.nodes.insert(id, node);
+    }
+
+    /// Sets how long a sync of a node's disk takes, also after a restart.
+    pub(super) fn slow_down(&mut self, id: NodeId, sync: Duration) {
+        self.syncs.insert(id, sync);
+        if let Some(node) = self.nodes.get(&id) {
+            *node.core.store.delay.lock() = sync;
+        }
     }
 
     pub(super) async fn kill(&mut self, id: NodeId) {

@@ -1,10 +1,11 @@
 //! Random tests of a quorum. Links fail in one or both directions, nodes are killed with and without a power loss,
-//! disks fail, links are slow, and voters are added and removed. During all of this, changes are proposed.
+//! also all at once, disks fail, syncs take up to 500 ms and links up to 100 ms, and voters are added and removed. During all of this, changes are proposed.
 //!
 //! Each run checks:
 //! - an epoch has one leader;
 //! - every acknowledged change is in every image at the end, and all images are the same;
-//! - after all faults are repaired, a leader is elected, and new changes succeed.
+//! - after all faults are repaired, a leader is elected within a bound, and new changes succeed. Disks and links stay
+//!   slow, and one node of three or more voters may go on receiving nothing.
 //!
 //! With two voters, none is removed. The remaining one must save that it is the only voter. If its disk fails at just
 //! that write, and the leader then stops, it needs the vote of the other node. That node knows that it is no longer a
@@ -125,8 +126,11 @@ impl Storm {
             self.note(format!("{one} and {others:?} do not hear each other"));
             self.quorum.net.cut(one, &others);
         } else {
-            self.note(format!("{others:?} do not hear {one}"));
-            self.quorum.net.cut.lock().extend(others.iter().map(|other| (one, *other)));
+            let is_deaf = self.chance(0.5);
+            let links: Vec<_> =
+                others.iter().map(|other| if is_deaf { (*other, one) } else { (one, *other) }).collect();
+            self.note(format!("{links:?} are cut in this direction"));
+            self.quorum.net.cut.lock().extend(links);
         }
     }
 
@@ -135,7 +139,13 @@ impl Storm {
         if up.is_empty() {
             return;
         }
-        let id = self.any(&up);
+        let victims = if self.chance(0.1) { up } else { vec![self.any(&up)] };
+        for id in victims {
+            self.kill_one(id).await;
+        }
+    }
+
+    async fn kill_one(&mut self, id: NodeId) {
         let power = self.chance(0.5);
         self.note(format!("{id} is killed{}", if power { ", with its power" } else { "" }));
         self.quorum.kill(id).await;
@@ -201,7 +211,14 @@ impl Storm {
 
     async fn step(&mut self) {
         match self.random.random_range(0..100) {
-            0..45 => self.propose(),
+            0..41 => self.propose(),
+            41..45 => {
+                let ids = self.quorum.ids.clone();
+                let ids = if self.chance(0.3) { ids } else { vec![self.any(&ids)] };
+                let sync = Duration::from_millis(if self.chance(0.5) { self.random.random_range(0..=500) } else { 0 });
+                self.note(format!("a sync of {ids:?} takes {sync:?}"));
+                ids.into_iter().for_each(|id| self.quorum.slow_down(id, sync));
+            }
             45..55 => self.cut(),
             55..63 => self.heal(),
             63..72 => self.kill().await,
@@ -216,7 +233,7 @@ impl Storm {
             90..94 => self.mend_disks(),
             94..98 => self.change_voters(),
             _ => {
-                let way = Duration::from_millis(self.random.random_range(0..50));
+                let way = Duration::from_millis(self.random.random_range(0..=100));
                 self.note(format!("each way takes {way:?}"));
                 *self.quorum.net.way.lock() = way;
             }
@@ -239,26 +256,38 @@ impl Storm {
         }
     }
 
+    /// Creates a topic through the leader among these nodes, and returns that leader.
+    async fn make_among(&self, ids: &[NodeId], name: &str) -> NodeId {
+        let nodes: Vec<_> = ids.iter().map(|id| &self.quorum.nodes[id]).collect();
+        loop {
+            let leader = leader(&nodes).await;
+            if has(leader, name) || make(leader, name).await.is_ok() {
+                return leader.core.node.id;
+            }
+            SystemClock::shared().sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// Repairs all faults. Returns how many changes were acknowledged.
     async fn end(&mut self) -> usize {
         self.heal();
         self.mend_disks();
-        *self.quorum.net.way.lock() = Duration::ZERO;
         for id in self.down() {
             self.run(id).await;
         }
         self.restart().await;
         let ids = self.quorum.ids.clone();
-        let last = async {
-            loop {
-                let leader = self.quorum.leader(&ids).await;
-                if make(&self.quorum.nodes[&leader], "last").await.is_ok() {
-                    return;
-                }
-                SystemClock::shared().sleep(Duration::from_millis(100)).await;
-            }
-        };
-        within(Duration::from_secs(60), last).await;
+        let leader = within(Duration::from_secs(20), self.make_among(&ids, "healed")).await;
+        self.quorum.arrived("healed").await;
+        // A change of the voters may still be under way.
+        SystemClock::shared().sleep(Duration::from_secs(10)).await;
+        if self.quorum.nodes[&leader].quorum().voters.len() >= 3 {
+            let others = self.quorum.others(leader);
+            self.quorum.net.cut.lock().extend(others.iter().map(|other| (*other, leader)));
+            within(Duration::from_secs(15), self.make_among(&others, "without one")).await;
+            self.heal();
+        }
+        within(Duration::from_secs(20), self.make_among(&ids, "last")).await;
         self.quorum.arrived("last").await;
         let images: Vec<(NodeId, Image)> = self.quorum.nodes.iter().map(|(id, node)| (*id, image(node))).collect();
         for (id, other) in &images {
@@ -307,12 +336,12 @@ fn acknowledged_changes_survive_random_failures() {
         return;
     }
     let first = number("STRANDLINE_FIRST_STORM").unwrap_or(0);
-    let storms = number("STRANDLINE_STORMS").unwrap_or(50);
+    let storms = crate::common::soak::seeds("STRANDLINE_STORMS", 50);
     let answered: usize = (first..first + storms).map(|seed| play(seed, false)).sum();
     println!("{storms} storms from {first} on: {answered} proposals answered");
     // If nothing is acknowledged, the test proves nothing.
     assert!(
-        answered >= usize::try_from(storms).unwrap() * 5,
+        answered >= usize::try_from(storms).unwrap() * 3,
         "only {answered} proposals were answered in {storms} storms"
     );
 }

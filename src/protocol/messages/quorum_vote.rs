@@ -2,6 +2,8 @@
 //!
 //! Version 0. This API is not Kafka's. Only this implementation's controllers use it, and it is not advertised to
 //! clients. A term is Kafka's leader epoch. A node id of -1 means none.
+//!
+//! A request for no candidate is a pre-vote. It has term 0, so it changes nothing on a controller of any release.
 
 use crate::common::ids::Uuid;
 use crate::protocol::Str;
@@ -44,5 +46,7 @@ message! {
         vote: QuorumTerm,
         granted: bool,
         last_entry: Option<QuorumEntryId>,
+        /// In the response to a pre-vote: whether the receiver has a leader, or an election is under way.
+        has_leader: bool [0+] tag 0,
     }
 }

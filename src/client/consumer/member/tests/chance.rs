@@ -488,7 +488,7 @@ impl<M: Membership> Membership for Odd<M> {
 }
 
 fn seeds() -> u64 {
-    std::env::var("STRANDLINE_SEEDS").map_or(SEEDS, |count| count.parse().unwrap())
+    crate::common::soak::seeds("STRANDLINE_SEEDS", SEEDS)
 }
 
 fn run_classic(seed: u64, wrong: Wrong) {

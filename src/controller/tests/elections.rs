@@ -1,0 +1,129 @@
+//! Elections on slow disks, slow links, and links that fail in one direction.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::quorum::Quorum;
+use super::*;
+
+const fn millis(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+fn epoch(quorum: &Quorum, id: NodeId) -> u64 {
+    quorum.nodes[&id].core.raft().server_metrics().borrow().vote.leader_id.term
+}
+
+/// Kills the leader. Returns how long it takes until its successor may decide.
+async fn fail_over(quorum: &mut Quorum) -> Duration {
+    let clock = SystemClock::shared();
+    let leader = quorum.leader(&quorum.ids).await;
+    let name = Uuid::random().to_string();
+    soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
+    quorum.arrived(&name).await;
+    quorum.kill(leader).await;
+    let killed = clock.monotonic();
+    quorum.leader(&quorum.others(leader)).await;
+    let took = clock.monotonic() - killed;
+    quorum.run(leader).await;
+    took
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failover_takes_as_long_as_disks_and_links_require() {
+    for voters in [3, 5] {
+        for (sync, way, limit) in
+            [(0, 0, 460), (30, 0, 1_200), (200, 0, 4_000), (0, 100, 2_000), (200, 100, 6_000), (500, 0, 8_000)]
+        {
+            let mut quorum = Quorum::start(voters, NEVER).await;
+            quorum.ids.clone().into_iter().for_each(|id| quorum.slow_down(id, millis(sync)));
+            *quorum.net.way.lock() = millis(way);
+            for _ in 0..10 {
+                let took = fail_over(&mut quorum).await;
+                assert!(took < millis(limit), "{voters} voters, syncs of {sync} ms, {way} ms each way: {took:?}");
+            }
+            quorum.stop().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_with_a_fast_and_a_slow_disk_elect_a_leader() {
+    let mut quorum = Quorum::start(3, NEVER).await;
+    quorum.slow_down(2, millis(400));
+    for _ in 0..10 {
+        assert!(fail_over(&mut quorum).await < millis(6_000));
+    }
+    quorum.stop().await;
+}
+
+/// The tests of slow disks must notice candidates that start openraft's election after each timeout.
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "it takes longer than")]
+async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
+    let mut quorum = Quorum::start(3, NEVER).await;
+    quorum.leader(&[1, 2, 3]).await;
+    for id in [1, 2, 3] {
+        quorum.slow_down(id, millis(200));
+        let (core, mut random) = (quorum.nodes[&id].core.clone(), StdRng::seed_from_u64(id.unsigned_abs().into()));
+        tokio::spawn(async move {
+            loop {
+                core.clock.sleep(millis(random.random_range(75..225))).await;
+                if core.clock.monotonic() > *core.last_contact.lock() + core.timing.election.1 {
+                    let _ = core.raft().trigger().elect().await;
+                }
+            }
+        });
+    }
+    fail_over(&mut quorum).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_was_cut_off_does_not_raise_the_term() {
+    let quorum = Quorum::start(3, NEVER).await;
+    let leader = quorum.leader(&[1, 2, 3]).await;
+    let (before, away) = (epoch(&quorum, leader), quorum.others(leader)[0]);
+    for from in [quorum.others(away), vec![leader]] {
+        quorum.net.cut(away, &from);
+        SystemClock::shared().sleep(Duration::from_secs(30)).await;
+        quorum.net.heal();
+        let name = format!("without {from:?}");
+        soon(make(&quorum.nodes[&leader], &name)).await.unwrap();
+        quorum.arrived(&name).await;
+        assert_eq!([1, 2, 3].map(|id| epoch(&quorum, id)), [before; 3]);
+    }
+    quorum.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_receives_nothing_resigns() {
+    for voters in [3, 5] {
+        let quorum = Quorum::start(voters, NEVER).await;
+        let deaf = quorum.leader(&quorum.ids).await;
+        let others = quorum.others(deaf);
+        quorum.net.cut.lock().extend(others.iter().map(|other| (*other, deaf)));
+        let next = within(Duration::from_secs(2), quorum.leader(&others)).await;
+        assert!(!quorum.nodes[&deaf].leader().borrow().is_us);
+        soon(make(&quorum.nodes[&next], "tide")).await.unwrap();
+        quorum.net.heal();
+        quorum.arrived("tide").await;
+        quorum.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_resigned_continues_if_only_it_has_the_last_entry() {
+    let mut quorum = Quorum::start(3, NEVER).await;
+    let leader = quorum.leader(&[1, 2, 3]).await;
+    let others = quorum.others(leader);
+    for id in &others {
+        quorum.kill(*id).await;
+    }
+    let node = quorum.nodes[&leader].clone();
+    let proposal = tokio::spawn(async move { make(&node, "tide").await });
+    SystemClock::shared().sleep(Duration::from_secs(5)).await;
+    assert!(quorum.nodes[&leader].core.peers.has_resigned());
+    quorum.run(others[0]).await;
+    soon(proposal).await.unwrap().unwrap();
+    quorum.stop().await;
+}
