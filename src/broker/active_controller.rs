@@ -34,6 +34,7 @@ use crate::config::broker as key;
 use crate::config::topic as topic_key;
 use crate::controller::Applied;
 use crate::controller::sessions::Sessions;
+use crate::metadata::plan::{LogEnd, LogEnds};
 use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
@@ -64,6 +65,8 @@ pub(super) struct ActiveController {
     sessions: Mutex<Sessions>,
     /// Notified when the first deadline may have become earlier.
     deadline: Notify,
+    /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
+    pub(super) log_ends: Arc<Mutex<LogEnds>>,
 }
 
 /// Starts the task that monitors the brokers whenever this node is the active controller.
@@ -97,6 +100,7 @@ impl ActiveController {
             others,
             sessions: Mutex::default(),
             deadline: Notify::new(),
+            log_ends: Arc::default(),
         }
     }
 
@@ -148,6 +152,30 @@ impl ActiveController {
                 tracing::warn!(%refusal, "could not elect replicas that are out of sync");
                 false
             }
+        }
+    }
+
+    /// Records the log ends in a broker's heartbeat, and elects the longest logs of partitions that need recovery. A
+    /// broker of an earlier release reports `None`.
+    pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<LogEnd>>) {
+        let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
+        known.lock().report(broker, ends.as_deref().unwrap_or_default(), now);
+        let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        let elect = move |image: &Image| match ends {
+            Some(_) => known.lock().elect(image, broker.0, patience, now),
+            None => plan::elect_last_leader(image, broker.0),
+        };
+        if self.metadata.read(|image| elect(image).is_empty()) {
+            return;
+        }
+        let decide = move |image: &Image| {
+            let records = elect(image);
+            Ok((records.len(), records))
+        };
+        match self.metadata.change(decide, false).await {
+            Ok(0) => {}
+            Ok(partitions) => tracing::warn!(partitions, "no replica was stopped cleanly: elected the longest logs"),
+            Err(refusal) => tracing::debug!(%refusal, "could not elect the longest logs"),
         }
     }
 
@@ -311,8 +339,11 @@ impl ActiveController {
     /// later.
     async fn fence(&self, id: NodeId) {
         let fence = move |image: &Image| Ok(((), plan::fence_broker(image, id)));
+        let mut is_logged = false;
         while let Err(refusal) = self.metadata.change(fence, false).await {
-            tracing::warn!(broker = id, %refusal, "could not fence a broker");
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(broker = id, %refusal, "could not fence a broker: retrying");
+            }
             tokio::select! {
                 () = async { self.node.socket_clock.sleep(FENCING_REST).await } => {}
                 () = self.node.shutdown.begun() => return,

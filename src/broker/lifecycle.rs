@@ -25,10 +25,10 @@ use crate::config::broker as key;
 use crate::config::listener::{self, Role};
 use crate::metadata::Refusal;
 use crate::metadata::image::BrokerImage;
-use crate::metadata::plan::Registration;
+use crate::metadata::plan::{self, Registration};
 use crate::metadata::records::BrokerEndpoint;
 use crate::protocol::ErrorCode;
-use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
 use crate::protocol::messages::broker_registration::{
     BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
 };
@@ -39,6 +39,8 @@ use crate::security::nodes;
 const REGISTRATION_REST: Duration = Duration::from_millis(100);
 /// How often a broker that is still fenced sends a heartbeat.
 const JOINING: Duration = Duration::from_millis(20);
+/// How often a broker sends a heartbeat at least while one of its partitions needs recovery.
+const RECOVERING: Duration = Duration::from_millis(200);
 /// How long a stopping broker waits for a response of a controller. A new controller is elected within half a second.
 /// If the whole cluster stops at once, there is none.
 const ELECTION: Duration = Duration::from_millis(1500);
@@ -57,6 +59,8 @@ pub(super) struct Lifecycle {
     hurry: Notify,
     /// Whether this broker is stopping. Each heartbeat says so from then on.
     leaves: AtomicBool,
+    /// Whether a partition needed recovery at the last heartbeat.
+    recovers: AtomicBool,
 }
 
 impl Broker {
@@ -113,6 +117,7 @@ impl Lifecycle {
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
             leaves: AtomicBool::new(false),
+            recovers: AtomicBool::new(false),
         }
     }
 
@@ -168,8 +173,10 @@ impl Lifecycle {
                 -1 => self.replicas.dir().previous_broker_epoch().unwrap_or(-1),
                 epoch => epoch,
             },
+            has_lost_logs: self.node.epoch() < 0 && self.replicas.has_lost_logs(),
             ..Default::default()
         };
+        let mut is_logged = false;
         loop {
             let refused = |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
             match self.to_controller.ask(&request, refused).await {
@@ -181,9 +188,12 @@ impl Lifecycle {
                     }
                     // The controller may not know yet that the previous start of this broker has ended.
                     ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
-                        tracing::info!(
-                            "another broker with this node.id is registered: waiting for its session to end"
-                        );
+                        if !std::mem::replace(&mut is_logged, true) {
+                            tracing::warn!(
+                                "a broker with this node.id still has a session: waiting for its end. After a kill that \
+                                 takes up to broker.session.timeout.ms; if that broker runs, give this one another node.id"
+                            );
+                        }
                     }
                     ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
                         let (user, listener) = nodes::controller_login(&self.node.properties);
@@ -234,6 +244,8 @@ impl Lifecycle {
             current_metadata_offset: self.metadata.published_offset(),
             want_fence: !knows_itself,
             want_shut_down,
+            reports_log_ends: true,
+            log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
             ..Default::default()
         };
         let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
@@ -252,12 +264,28 @@ impl Lifecycle {
         }
     }
 
+    /// Returns where the logs of this broker's partitions without a leader end.
+    fn log_ends(&self) -> Vec<ReplicaLogEnd> {
+        let leaderless = self.metadata.read(|image| plan::leaderless(image, self.node.id));
+        self.recovers.store(leaderless.iter().any(|partition| partition.needs_recovery), Ordering::Relaxed);
+        let ends = leaderless.iter().map(|partition| self.replicas.log_end(partition)).map(|end| ReplicaLogEnd {
+            topic_id: end.topic_id,
+            partition_index: end.partition,
+            current_leader_epoch: end.leader_epoch,
+            last_epoch: end.last_epoch,
+            end_offset: end.offset,
+            is_estimate: end.is_estimate,
+        });
+        ends.collect()
+    }
+
     async fn beat(self: Arc<Self>) {
         loop {
             let millis = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
             // A live broker that was fenced sends heartbeats faster, to be unfenced soon.
             let fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
             let rest = if fenced { JOINING } else { Duration::from_millis(millis.max(1)) };
+            let rest = if self.recovers.load(Ordering::Relaxed) { rest.min(RECOVERING) } else { rest };
             let mut leader = self.metadata.controller.leader();
             leader.mark_unchanged();
             tokio::select! {

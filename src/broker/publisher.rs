@@ -203,6 +203,7 @@ impl Publisher {
         }
         self.publish_partitions(partitions).await;
         self.configs_changed(ResourceType::Broker, "");
+        self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
     }
 
@@ -210,6 +211,7 @@ impl Publisher {
     async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
         let is_whole = self.metadata.has_joined();
         let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+        let mut reports = false;
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
             let specs = partitions.into_iter().filter_map(|(id, index)| {
                 let topic = image.topic_by_id(id)?;
@@ -223,7 +225,11 @@ impl Publisher {
                 } else {
                     // A partition that this broker leads is opened by the first request for it.
                     let follows = partition.leader >= 0 && partition.leader != self.node.id;
-                    follows || self.partitions.replicas.get(&topic.name, index).is_some()
+                    // The controller needs the end of the log for an election.
+                    reports |= partition.needs_recovery();
+                    let id = || TopicPartition::new(topic.name.as_str(), index);
+                    let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
+                    follows || is_compared || self.partitions.replicas.get(&topic.name, index).is_some()
                 };
                 if concerns { self.partitions.spec(image, &topic.name, index) } else { None }
             });
@@ -233,6 +239,9 @@ impl Publisher {
         if !specs.is_empty() {
             // This opens followed partitions, which reads from the disk.
             self.node.shutdown.blocking(move || replicas.apply(specs)).await;
+        }
+        if reports {
+            self.lifecycle.hurry_heartbeat();
         }
         for (topic, indexes) in coordinated {
             self.coordinators.leaders_changed(topic, &indexes);
@@ -284,6 +293,7 @@ impl Publisher {
                 }
                 self.node.values.send_replace(Arc::new(values));
                 self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
+                self.coordinators.group_configs_changed();
                 self.partitions.replicas.all_open()
             }
             ResourceType::Group => return self.coordinators.group_configs_changed(),

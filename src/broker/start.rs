@@ -48,6 +48,10 @@ use crate::store::Store;
 const MAX_OPEN_FILES: usize = 512;
 /// How often a slow stop logs what it waits for.
 const LONG: Duration = Duration::from_secs(5);
+/// How long a stopping broker waits for its tasks, and for those and the disk together. With the handover of its
+/// partitions, a stop takes at most 55 seconds.
+const ENDING_TASKS: Duration = Duration::from_secs(10);
+const CLOSING: Duration = Duration::from_secs(45);
 
 /// The options for starting a broker.
 #[derive(Debug, Clone)]
@@ -95,6 +99,9 @@ pub enum OpenError {
     /// The metadata cannot be read.
     #[error(transparent)]
     Controller(#[from] ControllerError),
+    /// A stop took too long.
+    #[error("the stop gave up waiting for {0} after {CLOSING:?}, so it is not clean: check the disk")]
+    StopTimedOut(&'static str),
 }
 
 impl Broker {
@@ -265,23 +272,35 @@ impl Broker {
         if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
             self.lifecycle.hand_over().await;
         }
-        self.step("running tasks", self.node.shutdown.finish()).await;
+        let deadline = self.node.socket_clock.monotonic() + CLOSING;
+        let tasks = self.node.socket_clock.monotonic() + ENDING_TASKS;
+        // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
+        let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
         // The metadata closes first: a stop is only clean if this succeeds.
-        self.step("the quorum", self.metadata.controller.close()).await?;
+        self.step("the quorum", deadline, self.metadata.controller.close()).await??;
         let partitions = self.partitions.clone();
         let closing = blocking(move || Ok(partitions.replicas.close(partitions.node.clock.now())?));
-        self.step("the logs", closing).await
+        self.step("the logs", deadline, closing).await?
     }
 
-    /// Waits for one step of a stop, and logs what it waits for if it takes long.
-    async fn step<T>(&self, what: &str, step: impl Future<Output = T>) -> T {
+    /// Waits for one step of a stop until `deadline`, and logs what it waits for if it takes long.
+    async fn step<T>(
+        &self,
+        what: &'static str,
+        deadline: Duration,
+        step: impl Future<Output = T>,
+    ) -> Result<T, OpenError> {
+        let (node, clock) = (self.node.id, &self.node.socket_clock);
         tokio::pin!(step);
         loop {
             tokio::select! {
-                done = &mut step => return done,
-                () = self.node.socket_clock.sleep(LONG) => {
-                    tracing::warn!(node = self.node.id, "stopping takes long: still waiting for {what}");
+                biased;
+                done = &mut step => return Ok(done),
+                () = clock.sleep_until(deadline) => {
+                    tracing::error!(node, "stopping takes too long: giving up waiting for {what}");
+                    return Err(OpenError::StopTimedOut(what));
                 }
+                () = clock.sleep(LONG) => tracing::warn!(node, "stopping takes long: still waiting for {what}"),
             }
         }
     }

@@ -3,8 +3,10 @@
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Failure;
@@ -14,6 +16,8 @@ use crate::security::Secret;
 
 /// The default address: only this machine can connect, because there is no authentication yet.
 const LISTEN: &str = "127.0.0.1:9092";
+/// How long the process waits for its threads after the broker has stopped.
+const LAST_WORK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
@@ -44,6 +48,13 @@ impl Serve {
     pub(super) fn run(self) -> Result<(), Failure> {
         log_levels::start(&self.log_level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;
+        let served = self.serve(&runtime);
+        // A thread that waits for a hung disk must not keep the process alive.
+        runtime.shutdown_timeout(LAST_WORK);
+        served
+    }
+
+    fn serve(self, runtime: &Runtime) -> Result<(), Failure> {
         if self.for_parent {
             return runtime.block_on(async {
                 let mut terminate = signal(SignalKind::terminate())?;

@@ -356,7 +356,7 @@ keys! {
     /// The highest allowed heartbeat interval of a consumer group.
     GROUP_CONSUMER_MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.consumer.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
     /// The shortest time between two assignments of a consumer group.
-    GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS: IntMs = "group.consumer.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured;
+    GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS: IntMs = "group.consumer.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
     /// The lowest allowed assignment interval of a consumer group.
     GROUP_CONSUMER_MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.consumer.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
     /// The highest allowed assignment interval of a consumer group.

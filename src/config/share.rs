@@ -30,7 +30,7 @@ keys! {
     /// The highest heartbeat interval that a share group may set.
     MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.share.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
     /// The shortest time between two assignments of a share group. New members do not wait for it.
-    ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured;
+    ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
     /// The lowest assignment interval that a share group may set.
     MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.share.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
     /// The highest assignment interval that a share group may set.

@@ -32,7 +32,7 @@ keys! {
     /// The highest heartbeat interval that a streams group may set.
     MAX_HEARTBEAT_INTERVAL_MS: IntMs = "group.streams.max.heartbeat.interval.ms", (15 * SECOND), AtLeast(1), Medium, Honoured;
     /// The shortest time between two assignments of a streams group.
-    ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured;
+    ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.assignment.interval.ms", (SECOND), AtLeast(0), Medium, Honoured, ClusterWide;
     /// The lowest assignment interval that a streams group may set.
     MIN_ASSIGNMENT_INTERVAL_MS: IntMs = "group.streams.min.assignment.interval.ms", (0), AtLeast(0), Medium, Honoured;
     /// The highest assignment interval that a streams group may set.

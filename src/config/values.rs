@@ -404,6 +404,10 @@ impl Values {
         }
         let weaker = chain.iter().take_while(|synonym| Some(&*synonym.name) != first).count();
         chain.drain(..weaker);
+        if self.owner.scope == Scope::Group && names.is_empty() {
+            let value = show(&def.default_value());
+            chain.push(DescribedSynonym { name: Cow::Borrowed(def.name), value, source: Source::Default });
+        }
         if self.base.is_some()
             && let Some((value, source)) = self.set(def.name)
         {

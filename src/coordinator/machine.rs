@@ -60,6 +60,14 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// Returns a record's key and value; no value if the record deletes its key.
     fn encode(record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError>;
 
+    /// Does the same in a format that every broker of the cluster reads, also during an upgrade.
+    fn encode_for_cluster(&self, record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+        Self::encode(record)
+    }
+
+    /// Handles the broker's current settings, before each [`Coordinator::on_metadata`].
+    fn on_configs(&mut self, _values: &Values) {}
+
     /// Applies a record that is in the log. `producer` is set if the record belongs to a transaction.
     ///
     /// # Errors

@@ -199,6 +199,11 @@ impl Record {
 
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+        self.encode_with(consumer::StateCodes::Kafka)
+    }
+
+    /// Does the same with these codes for the states of members.
+    pub(super) fn encode_with(&self, codes: consumer::StateCodes) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         match self {
             Record::Offset { group_id, topic, partition, value } => {
                 let key = OffsetCommitKey { group: group_id.into(), topic: topic.into(), partition: *partition };
@@ -210,7 +215,7 @@ impl Record {
                 Ok((key, value.as_ref().map(encode_group).transpose()?))
             }
             Record::Consumer { group_id, record } => {
-                let (kind, key, value) = consumer::encode(group_id, record)?;
+                let (kind, key, value) = consumer::encode(group_id, record, codes)?;
                 Ok((versioned(kind, &key), value))
             }
             Record::Share { group_id, record } => {

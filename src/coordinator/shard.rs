@@ -16,6 +16,7 @@ use super::groups::classic::leave::{LeaveReply, LeaveRequest};
 use super::groups::classic::sync::{SyncReply, SyncRequest};
 use super::groups::classic::{Context, join, leave, sync};
 use super::groups::consumer::heartbeat::ConsumerConfig;
+use super::groups::consumer::records::StateCodes;
 use super::groups::kind::{Group, GroupKind};
 use super::groups::offsets::{
     self, CommitReply, CommitRequest, DeleteOffsetsReply, FetchTopics, FetchedTopic, Offsets,
@@ -111,6 +112,8 @@ pub struct GroupShard {
     configured_shares: BTreeMap<String, ShareConfig>,
     /// The same for streams groups.
     configured_streams: BTreeMap<String, StreamsConfig>,
+    /// The codes of members' states that all brokers read.
+    state_codes: StateCodes,
     /// What waits for the share coordinator.
     shares: Shares,
     timers: Timers,
@@ -132,6 +135,7 @@ impl GroupShard {
             configured: BTreeMap::new(),
             configured_shares: BTreeMap::new(),
             configured_streams: BTreeMap::new(),
+            state_codes: StateCodes::Kafka,
             shares: Shares::default(),
             timers: Timers::default(),
             writes: Writes::default(),
@@ -452,6 +456,11 @@ impl GroupShard {
     /// Handles DescribeGroups for one group.
     pub fn describe(&self, group_id: &str) -> DescribedGroup {
         admin::describe(group_id, self.group(group_id))
+    }
+
+    /// Returns whether there is a group with this id, of any kind.
+    pub fn has_group(&self, group_id: &str) -> bool {
+        self.groups.contains_key(group_id)
     }
 
     /// Handles ListGroups: returns the groups that pass the filters. Case does not matter, and an empty filter accepts

@@ -6,7 +6,7 @@
 //! them. A record that contradicts the image (for example a partition of an unknown topic) is an error: its log belongs
 //! to another cluster, or is damaged.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::acls::Acls;
 use super::delegation_tokens::DelegationTokens;
@@ -192,6 +192,8 @@ pub struct Image {
     /// unregistered.
     broker_epoch: i64,
     features: BTreeMap<String, i16>,
+    /// The features that were set to level 0, unlike those that never had a level.
+    pub(super) disabled: BTreeSet<String>,
     next_producer_id: ProducerId,
     partitions: usize,
     acls: Acls,
@@ -350,7 +352,9 @@ impl Image {
             MetadataRecord::FeatureLevel(feature) => {
                 if feature.feature_level == 0 {
                     self.features.remove(feature.name.as_ref() as &str);
+                    self.disabled.insert(feature.name.to_string());
                 } else {
+                    self.disabled.remove(feature.name.as_ref() as &str);
                     self.features.insert(feature.name.to_string(), feature.feature_level);
                 }
             }

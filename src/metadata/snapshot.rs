@@ -18,6 +18,7 @@ impl Image {
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
+        records.extend(self.disabled.iter().map(|name| feature((name, &0))));
         records.extend(self.brokers().map(broker));
         let mut topics: Vec<&TopicImage> = self.topics().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));

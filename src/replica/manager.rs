@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use super::Partition;
 use super::cleaner::Cleaner;
 use super::fetcher::Fetchers;
+use super::log_ends;
 use super::shared_state::{Cutting, SharedState};
 use super::throttle::Throttled;
 use super::trash::Trash;
@@ -82,6 +83,7 @@ pub struct ReplicaManager {
     pub(super) fetchers: Fetchers,
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
+    pub(super) has_lost_logs: bool,
 }
 
 /// The offsets that a broker saves for each partition.
@@ -134,6 +136,7 @@ impl ReplicaManager {
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
             cleaned: read(checkpoint::CLEANER),
         };
+        let has_lost_logs = log_ends::are_logs_lost(&closed, &kept.high_watermarks, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
         let shared_state = SharedState::new(clock.clone(), metrics);
         shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
@@ -151,6 +154,7 @@ impl ReplicaManager {
             shared_state,
             fetchers: Fetchers::default(),
             broker_epoch: AtomicI64::new(known_epoch),
+            has_lost_logs,
         })
     }
 
@@ -178,7 +182,9 @@ impl ReplicaManager {
 
     /// Returns whether this broker has the partition, open or not.
     pub fn has(&self, id: &TopicPartition) -> bool {
-        self.get(&id.topic, id.partition).is_some() || self.closed.lock().contains(id)
+        // In this order, because a partition that is being opened is added to the open ones first.
+        let is_closed = self.closed.lock().contains(id);
+        is_closed || self.get(&id.topic, id.partition).is_some()
     }
 
     /// Returns whether a partition holds records, without opening its log.

@@ -22,6 +22,7 @@ mod fetcher;
 mod following;
 mod isr;
 mod link;
+mod log_ends;
 mod lost;
 mod manager;
 mod partition;

@@ -1,13 +1,19 @@
 //! Error responses about groups, which Kafka's tools and clients depend on.
 
 use strandline::protocol::ErrorCode;
+use strandline::protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use strandline::protocol::messages::describe_groups::DescribeGroupsRequest;
 use strandline::protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use strandline::protocol::messages::offset_delete::OffsetDeleteRequest;
+use strandline::protocol::messages::share_group_describe::ShareGroupDescribeRequest;
+use strandline::protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use strandline::protocol::messages::streams_group_describe::StreamsGroupDescribeRequest;
+use strandline::protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
 use crate::internal_topics::on_one_broker;
+use crate::wire::Wire;
 
 #[test]
 fn a_commit_to_an_unknown_group_is_refused() {
@@ -41,5 +47,58 @@ fn missing_groups_are_reported_with_kafkas_message() {
         let delete = |group: &str| OffsetDeleteRequest { group_id: group.into(), topics: Vec::new() };
         assert_eq!(wire.call(&delete(""), 0).unwrap().error_code, ErrorCode::INVALID_GROUP_ID);
         assert_eq!(wire.call(&delete("g"), 0).unwrap().error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    });
+}
+
+#[test]
+fn a_missing_group_is_not_called_a_group_of_another_kind() {
+    on_one_broker(|wire| {
+        assert_eq!(wire.create("t"), ErrorCode::NONE);
+        let request = ConsumerGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
+        let message = |wire: &mut Wire| wire.call(&request, 1).unwrap().groups.remove(0).error_message.unwrap();
+        assert_eq!(message(wire).as_str(), "Group g not found.");
+        assert_eq!(join_share_group(wire, "g"), ErrorCode::NONE);
+        assert_eq!(message(wire).as_str(), "Group g is not a consumer group.");
+    });
+}
+
+fn join_share_group(wire: &mut Wire, group: &str) -> ErrorCode {
+    let subscribed_topic_names = Some(vec!["t".into()]);
+    let request = ShareGroupHeartbeatRequest {
+        group_id: group.into(),
+        member_id: "m".into(),
+        subscribed_topic_names,
+        ..Default::default()
+    };
+    wire.call(&request, 1).unwrap().error_code
+}
+
+#[test]
+fn groups_of_a_disabled_feature_are_refused_until_it_is_enabled_again() {
+    on_one_broker(|wire| {
+        assert_eq!(wire.create("t"), ErrorCode::NONE);
+        let group_ids = || vec!["g".into(), "h".into()];
+        for (level, upgrade_type, code) in
+            [(0, 2, ErrorCode::UNSUPPORTED_VERSION), (1, 1, ErrorCode::GROUP_ID_NOT_FOUND)]
+        {
+            let key = |feature: &str| FeatureUpdateKey {
+                feature: feature.into(),
+                max_version_level: level,
+                upgrade_type,
+                ..Default::default()
+            };
+            let feature_updates = ["group.version", "share.version", "streams.version"].map(key).to_vec();
+            let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+            assert_eq!(wire.call(&request, 2).unwrap().error_code, ErrorCode::NONE);
+            let consumer = wire.call(&ConsumerGroupDescribeRequest { group_ids: group_ids(), ..Default::default() }, 1);
+            let share = wire.call(&ShareGroupDescribeRequest { group_ids: group_ids(), ..Default::default() }, 1);
+            let streams = wire.call(&StreamsGroupDescribeRequest { group_ids: group_ids(), ..Default::default() }, 0);
+            let codes = (consumer.unwrap().groups.iter().map(|group| group.error_code))
+                .chain(share.unwrap().groups.iter().map(|group| group.error_code))
+                .chain(streams.unwrap().groups.iter().map(|group| group.error_code))
+                .collect::<Vec<_>>();
+            assert_eq!(codes, [code; 6]);
+            assert_eq!(join_share_group(wire, "i"), if level == 0 { code } else { ErrorCode::NONE });
+        }
     });
 }

@@ -9,6 +9,7 @@ mod broker;
 mod cleaner;
 mod cli;
 mod cluster;
+mod config_answers;
 mod configs;
 mod coordinators;
 mod delegation_tokens;

@@ -292,3 +292,18 @@ fn records_that_nobody_can_process_get_to_the_dead_letter_topic() {
     }
     assert_eq!(wire.fetch("dlq.emails", 0).1, ["bad"]);
 }
+
+#[test]
+fn a_fetch_without_records_responds_as_kafkas_does() {
+    let server = Server::new();
+    server.wire().create("emails");
+    let mut member = Member::join(&server, "a", "emails");
+    // The connection would time out first.
+    let request = ShareFetchRequest { min_bytes: 0, ..member.request(600_000) };
+    let opened = member.wire.call(&request, 2).unwrap();
+    assert_eq!((opened.responses[0].topic_id, opened.responses[0].partitions.len()), (member.topic, 1));
+    let request = member.request(0);
+    assert_eq!(member.wire.call(&request, 2).unwrap().responses, []);
+    let request = ShareFetchRequest { share_session_epoch: -1, ..member.request(0) };
+    assert_eq!(member.wire.call(&request, 2).unwrap().acquisition_lock_timeout_ms, 30_000);
+}

@@ -103,9 +103,10 @@ impl Coordinators {
     /// Handles a change of the cluster's features.
     pub(super) fn features_changed(&self) {
         self.transactions.runtime.metadata_changed(&[]);
+        self.group_configs_changed();
     }
 
-    /// Handles a change of the configs of groups.
+    /// Handles a change of the configs of groups, or of the broker's that they inherit.
     pub(super) fn group_configs_changed(&self) {
         self.share.configs_changed();
         self.groups.runtime.metadata_changed(&[]);

@@ -175,6 +175,7 @@ impl<C: Calls> Runtime<C> {
     /// image too.
     fn show_metadata(&self, shard: &Shard<C>, deleted: &[&str]) {
         shard.step(self.partitions.node.clock.now(), |machine, now| {
+            machine.on_configs(&self.partitions.node.values());
             self.partitions.metadata.read(|image| machine.on_metadata(image, deleted, now))
         });
     }

@@ -161,7 +161,7 @@ impl<C: Coordinator> Shard<C> {
                 let _ = self.calls.send(call);
             }
             for write in step.writes {
-                let (id, appended) = (write.id, self.append(write, now));
+                let (id, appended) = (write.id, self.append(&state.machine, write, now));
                 match appended {
                     Ok(None) if state.unreplicated == 0 => steps.push(state.machine.on_written(id, Ok(()), now)),
                     Ok(replication) => {
@@ -182,7 +182,7 @@ impl<C: Coordinator> Shard<C> {
     }
 
     /// Appends records, or the end of a transaction. Returns what to wait for until all in-sync replicas have them.
-    fn append(&self, write: Write<C::Record>, now: Timestamp) -> Result<Option<Replication>, ErrorCode> {
+    fn append(&self, machine: &C, write: Write<C::Record>, now: Timestamp) -> Result<Option<Replication>, ErrorCode> {
         if self.ended.has_begun() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -195,10 +195,11 @@ impl<C: Coordinator> Shard<C> {
             Some(Transactional::End(end)) => (Guard::Open, end.version),
             None => (Guard::Open, 0),
         };
+        let encode = |record| machine.encode_for_cluster(record);
         let batch = match transactional {
             Some(Transactional::End(end)) => marker(&end, now).map_err(BuildError::from),
-            Some(Transactional::Records { producer, .. }) => batch_of::<C>(&records, Some(producer), now),
-            None => batch::<C>(&records, now),
+            Some(Transactional::Records { producer, .. }) => batch_of(records.iter().map(encode), Some(producer), now),
+            None => batch_of(records.iter().map(encode), None, now),
         };
         let batch = batch.map_err(|error| {
             tracing::error!(partition = %self.partition.id(), %error, "could not encode records of a coordinator");
@@ -361,12 +362,12 @@ fn answer<C: Coordinator>(state: &mut ShardState<C>, token: ReplyToken, reply: C
 
 /// Returns records encoded as one batch.
 pub(in crate::broker) fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, BuildError> {
-    batch_of::<C>(records, None, now)
+    batch_of(records.iter().map(C::encode), None, now)
 }
 
 /// Returns records encoded as one batch, which belongs to the transaction of `producer` if there is one.
-fn batch_of<C: Coordinator>(
-    records: &[C::Record],
+fn batch_of(
+    records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
     producer: Option<Producer>,
     now: Timestamp,
 ) -> Result<Bytes, BuildError> {
@@ -380,7 +381,7 @@ fn batch_of<C: Coordinator>(
         ..BatchOptions::default()
     });
     for record in records {
-        let (key, value) = C::encode(record)?;
+        let (key, value) = record?;
         builder.append(now, Some(&key), value.as_deref(), std::iter::empty());
     }
     Ok(builder.build()?)

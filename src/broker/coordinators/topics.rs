@@ -49,6 +49,15 @@ pub(in crate::broker) struct InternalTopic {
     pub(in crate::broker) write_timeout: fn(&Values) -> Duration,
 }
 
+/// Returns the `segment.bytes` of an internal topic. Its broker key allows smaller values than any topic may have.
+fn segment_bytes(configured: i64) -> String {
+    const SMALLEST: i64 = 1 << 20;
+    if configured < SMALLEST {
+        tracing::warn!(configured, "an internal topic gets the smallest possible segment.bytes, {SMALLEST}");
+    }
+    configured.max(SMALLEST).to_string()
+}
+
 /// The topic that stores groups and their offsets.
 pub(in crate::broker) const OFFSETS: InternalTopic = InternalTopic {
     name: "__consumer_offsets",
@@ -60,7 +69,7 @@ pub(in crate::broker) const OFFSETS: InternalTopic = InternalTopic {
         vec![
             ("cleanup.policy", "compact".to_owned()),
             ("compression.type", "producer".to_owned()),
-            ("segment.bytes", values.get(key::OFFSETS_TOPIC_SEGMENT_BYTES).to_string()),
+            ("segment.bytes", segment_bytes(values.get(key::OFFSETS_TOPIC_SEGMENT_BYTES))),
         ]
     },
     write_timeout: |values| millis(values.get(key::OFFSETS_COMMIT_TIMEOUT_MS)),
@@ -77,7 +86,7 @@ pub(in crate::broker) const TRANSACTIONS: InternalTopic = InternalTopic {
         vec![
             ("cleanup.policy", "compact".to_owned()),
             ("compression.type", "uncompressed".to_owned()),
-            ("segment.bytes", values.get(key::TRANSACTION_STATE_LOG_SEGMENT_BYTES).to_string()),
+            ("segment.bytes", segment_bytes(values.get(key::TRANSACTION_STATE_LOG_SEGMENT_BYTES))),
             ("unclean.leader.election.enable", "false".to_owned()),
         ]
     },
@@ -96,7 +105,7 @@ pub(in crate::broker) const SHARE_STATE: InternalTopic = InternalTopic {
             ("cleanup.policy", "delete".to_owned()),
             ("compression.type", "producer".to_owned()),
             ("retention.ms", "-1".to_owned()),
-            ("segment.bytes", values.get(share::STATE_TOPIC_SEGMENT_BYTES).to_string()),
+            ("segment.bytes", segment_bytes(values.get(share::STATE_TOPIC_SEGMENT_BYTES))),
         ]
     },
     write_timeout: |values| millis(values.get(share::WRITE_TIMEOUT_MS)),

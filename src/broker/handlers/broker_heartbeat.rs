@@ -5,13 +5,14 @@
 //! Rules
 //!   fenced     until it has applied the metadata up to its registration, and no longer asks to be fenced
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
+//!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 
 use super::{Context, Outcome};
 use crate::broker::active_controller::ActiveController;
 use crate::metadata::Image;
-use crate::metadata::plan::{self, Heartbeat};
+use crate::metadata::plan::{self, Heartbeat, LogEnd};
 use crate::protocol::ErrorCode;
-use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
@@ -51,9 +52,24 @@ pub(super) async fn handle(
             }
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
+            if !standing.is_fenced {
+                let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
+                active_controller.recover_partitions((id, beat.epoch), ends).await;
+            }
             respond(standing)
         }
         Err(refusal) => refuse(refusal.code),
+    }
+}
+
+fn log_end(end: &ReplicaLogEnd) -> LogEnd {
+    LogEnd {
+        topic_id: end.topic_id,
+        partition: end.partition_index,
+        leader_epoch: end.current_leader_epoch,
+        last_epoch: end.last_epoch,
+        offset: end.end_offset,
+        is_estimate: end.is_estimate,
     }
 }
 

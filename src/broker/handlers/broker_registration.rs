@@ -47,6 +47,7 @@ pub(super) async fn handle(
         rack: request.rack,
         log_dirs: request.log_dirs,
         previous_epoch: request.previous_broker_epoch,
+        has_lost_logs: request.has_lost_logs,
         features: request
             .features
             .into_iter()
@@ -73,6 +74,11 @@ pub(super) async fn handle(
             active_controller.note_heartbeat(id, &context.connection);
             tracing::info!(broker = id, epoch, "registered a broker");
             Outcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
+        }
+        // The broker repeats its request until the session has ended, and logs that once.
+        Err(refusal) if is_alive && refusal.code == ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
+            tracing::debug!(broker = id, %refusal, "rejected the registration of a broker");
+            refuse(refusal.code)
         }
         Err(refusal) => {
             tracing::warn!(broker = id, %refusal, "rejected the registration of a broker");

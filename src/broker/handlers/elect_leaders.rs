@@ -9,7 +9,8 @@
 //!   the rest         in `metadata/plan/failover.rs`
 
 use super::{Context, OnController, Outcome};
-use crate::broker::metadata::{ClusterMetadata, for_client};
+use crate::broker::active_controller::ActiveController;
+use crate::broker::metadata::for_client;
 use crate::metadata::plan::{self, Election};
 use crate::metadata::{Image, MetadataRecord, Refusal};
 use crate::protocol::messages::elect_leaders::{
@@ -18,7 +19,7 @@ use crate::protocol::messages::elect_leaders::{
 use crate::protocol::{ErrorCode, Str};
 
 pub(super) async fn handle(
-    metadata: &ClusterMetadata,
+    active_controller: &ActiveController,
     _context: &Context,
     request: ElectLeadersRequest,
 ) -> OnController<ElectLeadersResponse> {
@@ -33,11 +34,13 @@ pub(super) async fn handle(
         }
     };
     let requested = request.topic_partitions;
+    let (metadata, ends) = (&active_controller.metadata, active_controller.log_ends.clone());
     let decide = move |image: &Image| {
+        let ends = ends.lock();
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut results = Vec::new();
         let mut elect = |topic: &str, partition: i32| {
-            plan::elect_leader(image, topic, partition, how).map(|granted| records.extend(granted))
+            plan::elect_leader(image, topic, partition, how, &ends).map(|granted| records.extend(granted))
         };
         match requested {
             Some(topics) => {

@@ -23,17 +23,21 @@ pub(super) async fn find<G>(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        let group = match groups.look(&group_id, |shard| look(shard, &group_id)).await {
+        let group = match groups.look(&group_id, |shard| look(shard, &group_id).ok_or(shard.has_group(&group_id))).await
+        {
             Err(error) => Err((error, None)),
-            Ok(None) => {
-                let message = format!("Group {group_id} is not a {kind} group.");
+            Ok(Err(exists)) => {
+                let message = match exists {
+                    true => format!("Group {group_id} is not a {kind} group."),
+                    false => format!("Group {group_id} not found."),
+                };
                 Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
             }
-            Ok(Some(group)) if !may_describe_topics(&group) => {
+            Ok(Ok(group)) if !may_describe_topics(&group) => {
                 let message = "The group has topics that the client may not describe.";
                 Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
             }
-            Ok(Some(group)) => Ok(group),
+            Ok(Ok(group)) => Ok(group),
         };
         found.push((group_id, group));
     }

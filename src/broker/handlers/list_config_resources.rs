@@ -51,7 +51,8 @@ pub(super) async fn handle(
     }
     for kind in [BROKER, BROKER_LOGGER] {
         if requested.contains(&kind) {
-            list(kind, vec![Str::from(metadata.node.id.to_string())]);
+            let ids = |image: &Image| image.live_brokers().map(|broker| Str::from(broker.id.to_string())).collect();
+            list(kind, metadata.read(ids));
         }
     }
     Outcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })

@@ -186,9 +186,7 @@ async fn one(
         }
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
-    let new_topic =
-        CreateTopic { name: name.to_string(), partitions: -1, replication_factor: -1, ..Default::default() };
-    match to_controller.create_topic(new_topic).await {
+    match to_controller.create_topic(CreateTopic::by_use(&name, &to_controller.node.values())).await {
         // Another client may have created the topic meanwhile, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}

@@ -6,6 +6,7 @@
 
 mod busy_time;
 mod context;
+mod features;
 mod fetch_replica;
 mod forwarding;
 mod found_groups;
@@ -51,7 +52,7 @@ macro_rules! handlers {
                         Ok(request) => request,
                         Err(reply) => return reply,
                     };
-                    let (outcome, denied) = match permissions::check(&context, header.api_key, &mut request) {
+                    let (outcome, denied) = match admit(&context, header.api_key, &mut request) {
                         Ok(denied) => (any_outcome($file::handle(context.part(), &context, request).await), denied),
                         Err(outcome) => (outcome, None),
                     };
@@ -63,6 +64,16 @@ macro_rules! handlers {
 }
 
 each_api!(handlers);
+
+/// Checks the feature and the permissions that a request needs. Returns the response to its denied part, if any.
+fn admit(
+    context: &Context,
+    api: ApiKey,
+    request: &mut dyn AnyMessage,
+) -> Result<Option<Box<dyn AnyMessage>>, AnyOutcome> {
+    features::check(context, api, request)?;
+    permissions::check(context, api, request)
+}
 
 /// What a handler returns.
 #[derive(Debug)]

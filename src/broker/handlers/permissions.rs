@@ -149,7 +149,8 @@ fn deny_configs(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, ne
     denied
 }
 
-fn refuse(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, code: ErrorCode) -> AnyOutcome {
+/// Returns the outcome that refuses a whole request.
+pub(super) fn refuse(context: &Context, api: ApiKey, request: &mut dyn AnyMessage, code: ErrorCode) -> AnyOutcome {
     if has_no_response(api, request, context.version) {
         return Outcome::Close(format!("a Produce request with acks=0 was refused: {code}"));
     }

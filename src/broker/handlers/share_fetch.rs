@@ -6,7 +6,8 @@
 //! Rules
 //!   sessions     `broker/shares/sessions.rs`. SHARE_SESSION_LIMIT_REACHED waits for max.wait first
 //!   renewal      such a request has no limits above zero, and gets no records. Otherwise INVALID_REQUEST
-//!   wait         until there is a record that the member may have, for max.wait at most
+//!   wait         until there is a record that the member may have, for max.wait at most; not at all if min.bytes is 0
+//!   0            the response that opens a session names each of its partitions
 //!   records      whole batches of the log. Only those in `AcquiredRecords` are for the member
 //!   permissions  Read on the group and on each topic
 //!   quotas       a member over its `consumer_byte_rate` locks nothing, and must pause
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use super::share_requests::{self as shared, Acknowledged};
 use super::{Context, Outcome};
-use crate::broker::shares::sessions::{Changes, LAST};
+use crate::broker::shares::sessions::Changes;
 use crate::broker::shares::{Delivery, ShareFetch, SharePartitions};
 use crate::common::ids::Uuid;
 use crate::common::metrics::traffic::Flow;
@@ -110,7 +111,8 @@ pub(super) async fn handle(
     if bytes > 0 {
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
-    Outcome::Reply(respond(shares, context, (&group_id, epoch), deliveries, acknowledged))
+    let opened = if epoch == 0 { accepted.partitions.as_slice() } else { &[] };
+    Outcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
 }
 
 fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareFetchResponse> {
@@ -121,11 +123,11 @@ fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareFetc
     })
 }
 
-/// Returns the response: a partition is in it if it has records, an error, or acknowledgements.
+/// Returns the response: a partition is in it if it has records, an error or acknowledgements, or was just `opened`.
 fn respond(
     shares: &SharePartitions,
     context: &Context,
-    (group_id, epoch): (&str, i32),
+    (group_id, opened): (&str, &[(Uuid, i32)]),
     deliveries: Vec<Delivery>,
     acknowledged: Vec<Acknowledged>,
 ) -> ShareFetchResponse {
@@ -140,6 +142,9 @@ fn respond(
         }
         Some(LeaderIdAndEpoch { leader_id: leader.leader_id, leader_epoch: leader.leader_epoch })
     };
+    for (topic, index) in opened {
+        topics.entry(*topic).or_default().entry(*index).or_default().partition_index = *index;
+    }
     let mut lock_ms = None;
     for Delivery { partition, found } in deliveries {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
@@ -181,7 +186,7 @@ fn respond(
         topic_id,
         partitions: partitions.into_values().collect(),
     };
-    let lock_ms = lock_ms.unwrap_or_else(|| if epoch == LAST { 0 } else { shares.lock_ms(group_id) });
+    let lock_ms = lock_ms.unwrap_or_else(|| shares.lock_ms(group_id));
     ShareFetchResponse {
         acquisition_lock_timeout_ms: i32::try_from(lock_ms).unwrap_or(i32::MAX),
         responses: topics.into_iter().map(topic).collect(),

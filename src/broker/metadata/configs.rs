@@ -180,16 +180,21 @@ impl ClusterMetadata {
             .ok_or_else(|| Refusal::new(ErrorCode::INVALID_REQUEST, unknown_type(kind)))?;
         // The controller changes the configs of any broker, but each broker describes only its own.
         if kind == ResourceType::Broker && !name.is_empty() {
-            let is_known = |id| self.read(|image| image.broker(id).is_some());
+            let is_controller = |id| {
+                let quorum = self.controller.quorum();
+                quorum.voters.iter().chain(&quorum.observers).any(|replica| replica.voter.id == id)
+            };
+            let is_known = |id| self.read(|image| image.broker(id).is_some()) || is_controller(id);
             if !name.parse().is_ok_and(is_known) {
-                let sentence = format!("there is no broker '{name}' in this cluster");
+                let sentence = format!("there is no broker or controller '{name}' in this cluster");
                 return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
             }
         }
         match kind {
             ResourceType::Group => check_name(name, "group")?,
             ResourceType::ClientMetrics => check_name(name, "subscription")?,
-            ResourceType::Topic | ResourceType::Broker => {}
+            ResourceType::Topic => check_name(name, "topic")?,
+            ResourceType::Broker => {}
         }
         Ok((kind, name.to_owned()))
     }

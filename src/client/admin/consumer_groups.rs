@@ -21,7 +21,8 @@ impl Admin {
             response => response?,
         };
         let Some(group) = response.groups.into_iter().next() else { return Ok(None) };
-        if group.error_code == ErrorCode::GROUP_ID_NOT_FOUND {
+        // UNSUPPORTED_VERSION: the feature `group.version` is disabled.
+        if [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&group.error_code) {
             return Ok(None);
         }
         group_error(&self.network, id, group.error_code, || format!("describe group {id}"))?;

@@ -7,13 +7,14 @@ use super::{GroupConfig, GroupShard};
 use crate::common::ids::{LeaderEpoch, Timestamp};
 use crate::config::Values;
 use crate::coordinator::groups::classic::{Context, join, rebalance, sync};
+use crate::coordinator::groups::consumer::records::StateCodes;
 use crate::coordinator::groups::kind::Group;
 use crate::coordinator::groups::share::{ShareAnswer, ShareCall};
 use crate::coordinator::machine::{Coordinator, Producer, WriteId};
 use crate::coordinator::records::{Record, RecordError};
 use crate::coordinator::step::{After, Reply, Step};
 use crate::coordinator::timers::TimerKey;
-use crate::metadata::{Image, ResourceType};
+use crate::metadata::{Image, ResourceType, plan};
 use crate::protocol::{EncodeError, ErrorCode};
 
 impl Coordinator for GroupShard {
@@ -28,6 +29,14 @@ impl Coordinator for GroupShard {
 
     fn encode(record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         record.encode()
+    }
+
+    fn encode_for_cluster(&self, record: &Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+        record.encode_with(self.state_codes)
+    }
+
+    fn on_configs(&mut self, values: &Values) {
+        self.config = GroupConfig::new(values);
     }
 
     fn replay(&mut self, key: Bytes, value: Option<Bytes>, producer: Option<Producer>) -> Result<(), RecordError> {
@@ -79,6 +88,9 @@ impl Coordinator for GroupShard {
     }
 
     fn on_metadata(&mut self, image: &Image, deleted: &[&str], now: Timestamp) -> Step {
+        // Kafka's codes came with the release that added share groups.
+        let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
+        self.state_codes = if is_upgraded { StateCodes::Kafka } else { StateCodes::FromOne };
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
         let mut step = Step::default();

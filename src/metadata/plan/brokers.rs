@@ -6,7 +6,7 @@
 //! it has lost nothing and stays eligible. None of this is necessary for the only broker of a cluster, because no other
 //! broker can take over or could have been the leader in the meantime.
 
-use super::{FEATURES, Plan, Refusal, failover};
+use super::{FEATURES, Plan, Refusal, failover, features};
 use crate::common::ids::{NodeId, ProducerId, Uuid};
 use crate::metadata::image::{EndpointImage, Image};
 use crate::metadata::records::{
@@ -35,6 +35,8 @@ pub struct Registration {
     pub features: Vec<BrokerFeature>,
     /// The epoch from before its last clean shutdown; -1 if the shutdown was not clean.
     pub previous_epoch: i64,
+    /// Whether its log dir is empty, or lacks logs that it had.
+    pub has_lost_logs: bool,
 }
 
 impl Registration {
@@ -59,6 +61,7 @@ impl Registration {
             log_dirs: vec![log_dir],
             features: features.to_vec(),
             previous_epoch: -1,
+            has_lost_logs: false,
         }
     }
 }
@@ -83,7 +86,10 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
         && is_alive
         && !other.in_controlled_shutdown
     {
-        let sentence = format!("another running broker has the node id {id}: give this one another node.id");
+        let sentence = format!(
+            "a broker with the node id {id} still has a session: wait until that ends, or if that broker runs, give \
+             this one another node.id"
+        );
         return refuse(ErrorCode::DUPLICATE_BROKER_REGISTRATION, sentence);
     }
     if registration.endpoints.is_empty() {
@@ -119,16 +125,18 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
             && known.features.iter().cloned().eq(registration.features.iter().map(features))
             && known.rack.as_deref() == registration.rack.as_deref()
     });
-    let mut records = Vec::new();
+    let mut records = features::finalize(image, registration);
     if is_alone && same {
         records.extend(elect_leaders(image, id));
         return Ok(records);
     }
     if let Some(known) = known.filter(|_| !is_alone) {
         // A broker that did not close its logs may have lost their end.
-        match known.epoch == registration.previous_epoch {
+        let emptied =
+            registration.has_lost_logs || known.log_dirs.iter().any(|dir| !registration.log_dirs.contains(dir));
+        match known.epoch == registration.previous_epoch && !emptied {
             true => records.extend(failover::leave(image, id)),
-            false => records.extend(failover::lose(image, id)),
+            false => records.extend(failover::lose(image, id, emptied)),
         }
     }
     records.push(MetadataRecord::RegisterBroker(RegisterBrokerRecord {
@@ -156,7 +164,7 @@ pub fn unregister_broker(image: &Image, id: NodeId) -> Plan {
     let Some(broker) = image.broker(id) else {
         return Err(Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
-    let mut records: Vec<_> = failover::lose(image, id).collect();
+    let mut records: Vec<_> = failover::lose(image, id, true).collect();
     let gone = UnregisterBrokerRecord { broker_id: id, broker_epoch: broker.epoch };
     records.push(MetadataRecord::UnregisterBroker(gone));
     Ok(records)

@@ -8,10 +8,10 @@
 //!                  replica that leaves the ISR then has every acknowledged record, and may become leader if no replica
 //!                  is in sync. After an unclean shutdown it may have lost records, and is no longer eligible.
 //! the leader       stays while it is in sync and available. Otherwise the first available one of these is elected: the
-//!                  in-sync replicas; if none is in sync, the eligible ones; if there are none, the last leader, when
-//!                  it is back: it may lack records. In an unclean election: any available replica. Otherwise there is
-//!                  no leader.
-//! the last leader  is stored while no replica is in sync
+//!                  in-sync replicas; if none is in sync, the eligible ones; if there are none, the replica with the
+//!                  longest log (`recovery`): it may lack records. In an unclean election: any available replica.
+//!                  Otherwise there is no leader.
+//! the last leader  is stored while no replica is in sync, until it has lost its disk
 //! a replica gone   starts a new leader epoch even if the leader stays, so that late requests of the removed replica
 //!                  are rejected
 //! ```
@@ -19,7 +19,7 @@
 //! requests another ISR.
 //!
 //! Without the feature `eligible.leader.replicas.version`, the last in-sync replica stays in the ISR, and no replica is
-//! eligible. There is one exception: if the feature is disabled while no replica is in sync, the eligible ones stay
+//! eligible. There are two exceptions. A replica that has lost its disk leaves the ISR if there are others. And if the feature is disabled while no replica is in sync, the eligible ones stay
 //! eligible until one is the leader.
 
 use super::failover::{NO_LEADER, change_of};
@@ -66,6 +66,10 @@ pub(super) struct Change<'a> {
     pub(super) back: Option<NodeId>,
     /// Whether the leaving broker may have lost records.
     pub(super) lost: bool,
+    /// Whether the leaving broker has lost its disk, or whole logs.
+    pub(super) emptied: bool,
+    /// The replica that leads if none is known to have all records.
+    pub(super) longest: Option<NodeId>,
     /// Whether any available replica may become the leader.
     pub(super) unclean: bool,
     /// Whether the leader has recovered its log.
@@ -91,6 +95,8 @@ impl<'a> Change<'a> {
             gone: None,
             back: None,
             lost: false,
+            emptied: false,
+            longest: None,
             unclean: false,
             recovered: false,
             eligible: was.eligible.clone(),
@@ -125,10 +131,14 @@ impl<'a> Change<'a> {
             self.eligible.clear();
         }
         // Without the feature, only the last in-sync replica has every record, so it stays in the ISR.
-        record.isr = changed(&self.isr, &was.isr).filter(|isr| keeps || !isr.is_empty());
+        let emptied = self.gone.filter(|_| self.emptied && self.replicas.len() > 1);
+        record.isr = changed(&self.isr, &was.isr).filter(|isr| keeps || !isr.is_empty() || emptied.is_some());
         record.eligible_leader_replicas = changed(&self.eligible, &was.eligible);
         if keeps {
             record.last_known_elr = self.last_leader(&record);
+        }
+        if emptied.is_some_and(|id| record.last_known_elr.as_ref().unwrap_or(&was.last_known_eligible).contains(&id)) {
+            record.last_known_elr = changed(&Vec::new(), &was.last_known_eligible);
         }
         record.replicas = changed(&self.replicas, &was.replicas);
         record.adding_replicas = changed(&self.adding, &was.adding);
@@ -188,12 +198,11 @@ impl<'a> Change<'a> {
         if let Some(leader) = [self.was.leader].iter().find(valid).or_else(|| self.replicas.iter().find(valid)) {
             return (*leader, false);
         }
-        let last = match self.was.last_known_eligible.as_slice() {
-            [last] if keeps && self.isr.is_empty() && self.eligible.is_empty() => Some(last),
-            _ => None,
-        };
-        let any = || self.replicas.iter().find(|node| self.unclean && there(node));
-        match last.filter(|node| self.replicas.contains(node) && there(node)).or_else(any) {
+        let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
+        let last = self.was.last_known_eligible.iter().filter(|_| keeps && is_unknown && self.unclean);
+        // The only replica has no other log to compare with.
+        let any = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
+        match self.longest.iter().chain(last).chain(any).find(|node| self.replicas.contains(node) && there(node)) {
             Some(leader) => (*leader, true),
             None => (NO_LEADER, false),
         }

@@ -204,7 +204,10 @@ fn check(
 
 /// Returns the refusal with Kafka's error code for a resource of this type.
 fn refusal(kind: ResourceType, error: ConfigError) -> Refusal {
+    // Kafka has another code for text that is no number than for a number out of range.
+    let is_unparsable = |key: &str, value: &str| key == "interval.ms" && value.parse::<i32>().is_err();
     match error {
+        ConfigError::Invalid { ref key, ref value, .. } if is_unparsable(key, value) => error.into(),
         // Only a pattern of `match` can break a rule.
         ConfigError::Unknown { .. } | ConfigError::Invalid { .. } if kind == ResourceType::ClientMetrics => {
             Refusal::new(ErrorCode::INVALID_REQUEST, error.to_string())

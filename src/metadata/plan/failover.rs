@@ -6,7 +6,7 @@
 //! leader that requests another ISR sends both epochs, so that a request based on old metadata is rejected.
 
 use super::change::Change;
-use super::{Plan, Refusal};
+use super::{LogEnds, Plan, Refusal};
 use crate::common::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::metadata::image::{BrokerImage, Image, PartitionImage, TopicImage};
 use crate::metadata::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
@@ -69,13 +69,14 @@ pub fn leave(image: &Image, id: NodeId) -> impl Iterator<Item = MetadataRecord> 
 }
 
 /// As `leave`, for a broker that restarted after an unclean shutdown. It may have lost records, so it is not eligible
-/// either.
-pub fn lose(image: &Image, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
+/// either. If it has lost its disk (`emptied`), it does not even count as the last leader.
+pub(super) fn lose(image: &Image, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
     let concerns = move |partition: &PartitionImage| {
-        partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id)
+        let is_last = emptied && partition.last_known_eligible.contains(&id);
+        partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
     each_change(image, concerns, move |change| {
-        (change.gone, change.lost) = (Some(id), true);
+        (change.gone, change.lost, change.emptied) = (Some(id), true, emptied);
         change.isr.retain(|node| *node != id);
     })
 }
@@ -169,11 +170,11 @@ pub fn alter_isr(image: &Image, request: &AlterIsr) -> Plan {
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
-/// Elects a leader at a client's request.
+/// Elects a leader at a client's request. An unclean election prefers the longest log.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION, ELECTION_NOT_NEEDED, PREFERRED_LEADER_NOT_AVAILABLE, ELIGIBLE_LEADERS_NOT_AVAILABLE.
-pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election) -> Plan {
+pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election, ends: &LogEnds) -> Plan {
     let name = format!("{topic}-{partition}");
     let index = usize::try_from(partition).unwrap_or(usize::MAX);
     let found = image.topic(topic).and_then(|topic| Some((topic, topic.partitions.get(index)?)));
@@ -200,7 +201,7 @@ pub fn elect_leader(image: &Image, topic: &str, partition: i32, how: Election) -
         Election::Unclean => {
             // Records that only the other replicas have are lost.
             let changed = Change::of(image, topic, index).and_then(|mut change| {
-                change.unclean = true;
+                (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
                 change.finish()
             });
             let record = changed.filter(|record| record.leader >= 0);
@@ -395,7 +396,8 @@ pub(super) mod tests {
     #[test]
     fn a_requested_election_is_refused_if_it_is_not_needed() {
         let mut image = cluster(&[&[1, 2, 3]]);
-        let elect = |image: &Image, how| elect_leader(image, "t", 0, how).map_err(|refusal| refusal.code);
+        let elect =
+            |image: &Image, how| elect_leader(image, "t", 0, how, &LogEnds::default()).map_err(|refusal| refusal.code);
         assert_eq!(elect(&image, Election::Preferred), Err(ErrorCode::ELECTION_NOT_NEEDED));
         fence(&mut image, 1);
         assert_eq!(elect(&image, Election::Preferred), Err(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE));
@@ -462,7 +464,7 @@ pub(super) mod tests {
                     }
                     Event::Elect(unclean) => {
                         let how = if unclean { Election::Unclean } else { Election::Preferred };
-                        if let Ok(records) = elect_leader(&image, "t", 0, how) {
+                        if let Ok(records) = elect_leader(&image, "t", 0, how, &LogEnds::default()) {
                             apply(&mut image, records);
                         }
                     }

@@ -13,12 +13,15 @@
 //! controller and every registered broker must support the new level. If a request has several features, all are
 //! changed or none. If replicas stay eligible, all brokers must have the same `min.insync.replicas`, so enabling that
 //! feature also sets it.
+//!
+//! A cluster that an earlier release created has no level for the newer kinds of groups. They are served once all
+//! registered brokers support them, and the next registration stores their levels.
 
 use super::change::{ELIGIBLE_FEATURE, MIN_IN_SYNC};
 use super::configs::config_record;
-use super::{Plan, Refusal};
+use super::{Plan, Refusal, Registration};
 use crate::common::ids::NodeId;
-use crate::metadata::image::{Image, ResourceType};
+use crate::metadata::image::{BrokerImage, Image, ResourceType};
 use crate::metadata::records::{FeatureLevelRecord, MetadataRecord};
 use crate::protocol::{ErrorCode, Str};
 
@@ -35,19 +38,19 @@ const ELIGIBLE_LEVELS: (i16, i16) = (0, 1);
 const ELIGIBLE_FROM: i16 = 23;
 
 /// The feature with the protocol of consumer groups.
-const GROUP_FEATURE: &str = "group.version";
+pub const GROUP_FEATURE: &str = "group.version";
 
 /// The supported levels of the protocol of consumer groups.
 const GROUP_LEVELS: (i16, i16) = (0, 1);
 
 /// The feature with share groups.
-const SHARE_FEATURE: &str = "share.version";
+pub const SHARE_FEATURE: &str = "share.version";
 
 /// The supported levels of share groups.
 const SHARE_LEVELS: (i16, i16) = (0, 2);
 
 /// The feature with streams groups.
-const STREAMS_FEATURE: &str = "streams.version";
+pub const STREAMS_FEATURE: &str = "streams.version";
 
 /// The supported levels of streams groups.
 const STREAMS_LEVELS: (i16, i16) = (0, 1);
@@ -67,6 +70,45 @@ pub const FEATURES: [(&str, i16, i16); 6] = [
     (STREAMS_FEATURE, STREAMS_LEVELS.0, STREAMS_LEVELS.1),
     (TRANSACTION_FEATURE, TRANSACTION_LEVELS.0, TRANSACTION_LEVELS.1),
 ];
+
+/// The features that a cluster gets by an upgrade, with their levels.
+const AUTOMATIC: [(&str, i16); 3] =
+    [(GROUP_FEATURE, GROUP_LEVELS.1), (SHARE_FEATURE, SHARE_LEVELS.1), (STREAMS_FEATURE, STREAMS_LEVELS.1)];
+
+/// Returns the level at which a feature is served.
+pub fn served_level(image: &Image, name: &str) -> i16 {
+    match unset(image).find(|(unset, _)| *unset == name) {
+        Some((_, level)) if supported_by_all(image, name, level) => level,
+        _ => level_of(image, name),
+    }
+}
+
+/// Returns whether every registered broker supports a level of a feature.
+pub fn supported_by_all(image: &Image, name: &str, level: i16) -> bool {
+    image.brokers().all(|broker| supports(broker, name, level))
+}
+
+fn supports(broker: &BrokerImage, name: &str, level: i16) -> bool {
+    broker.features.iter().any(|(known, min, max)| known == name && (*min..=*max).contains(&level))
+}
+
+/// Returns the automatic features that never had a level.
+fn unset(image: &Image) -> impl Iterator<Item = (&'static str, i16)> {
+    AUTOMATIC.into_iter().filter(|(name, _)| !image.features().contains_key(*name) && !image.disabled.contains(*name))
+}
+
+/// Returns the records that store the levels of automatic features, if all brokers support them after a registration.
+pub(super) fn finalize(image: &Image, registration: &Registration) -> Vec<MetadataRecord> {
+    // The data dir of an older Apache Kafka must stay readable for it.
+    let is_ours = level_of(image, METADATA_VERSION_FEATURE) == METADATA_VERSION;
+    let supported = unset(image).filter(|(name, level)| {
+        let mut own = registration.features.iter().filter(|known| *known.name == **name);
+        is_ours
+            && own.any(|known| (known.min_supported_version..=known.max_supported_version).contains(level))
+            && image.brokers().all(|broker| broker.id == registration.id || supports(broker, name, *level))
+    });
+    supported.map(|(name, level)| level_record(name, level)).collect()
+}
 
 /// Returns the initial records of a new cluster: the features that Strandline supports, and the `min.insync.replicas`
 /// for topics that do not set it. With eligible replicas, this value must be the same for all brokers. It comes from
@@ -137,7 +179,7 @@ pub fn update_features(image: &Image, node: NodeId, updates: &[FeatureUpdate], m
             let sentence = format!("Invalid update version {level} for feature {name}. {reason}");
             Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, sentence)
         })?;
-        if level_of(image, name) != *level {
+        if level_of(image, name) != *level || unset(image).any(|(unset, _)| unset == name) {
             records.push(level_record(name, *level));
         }
         if name == ELIGIBLE_FEATURE && *level > 0 {

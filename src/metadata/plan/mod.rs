@@ -14,6 +14,7 @@ mod features;
 mod heartbeat;
 mod placement;
 mod reassign;
+mod recovery;
 mod replicas;
 mod scram;
 mod topics;
@@ -29,11 +30,15 @@ pub use delegation_tokens::{
     renew_token,
 };
 pub use failover::{
-    AlterIsr, Election, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, lose, unfence_broker,
+    AlterIsr, Election, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, unfence_broker,
 };
-pub use features::{FEATURES, FeatureUpdate, UpgradeType, bootstrap, supported_features, update_features};
+pub use features::{
+    FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
+    supported_by_all, supported_features, update_features,
+};
 pub use heartbeat::{Heartbeat, Standing, heartbeat};
 pub use reassign::{Reassign, reassign};
+pub use recovery::{Leaderless, LogEnd, LogEnds, elect_last_leader, leaderless};
 pub use replicas::add_replicas;
 pub use scram::{NewScram, ScramChange, ScramResults, alter_scram, credential_record};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};

@@ -29,6 +29,24 @@ pub struct CreateTopic {
     pub configs: Configs,
 }
 
+impl CreateTopic {
+    /// Returns the request for a topic that is created by its use. The broker's `num.partitions` and
+    /// `default.replication.factor` apply if they are set, otherwise the controller's.
+    pub fn by_use(name: &str, broker: &Values) -> CreateTopic {
+        let (partitions, factor) = (broker_key::NUM_PARTITIONS, broker_key::DEFAULT_REPLICATION_FACTOR);
+        CreateTopic {
+            name: name.to_owned(),
+            partitions: if broker.is_set(partitions) { broker.get(partitions) } else { -1 },
+            replication_factor: if broker.is_set(factor) {
+                i16::try_from(broker.get(factor)).unwrap_or(i16::MAX)
+            } else {
+                -1
+            },
+            ..CreateTopic::default()
+        }
+    }
+}
+
 /// Creates a topic. Values that the request lacks come from `broker`'s configs.
 pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) -> Plan {
     topic_name::validate(&request.name)

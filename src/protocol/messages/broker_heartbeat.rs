@@ -15,6 +15,21 @@ message! {
         want_fence: bool,
         want_shut_down: bool,
         offline_log_dirs: Vec<Uuid> [1+] tag 0,
+        /// Not Kafka's: whether the broker reports `log_ends`. Earlier releases do not.
+        reports_log_ends: bool [0+] tag 10000,
+        /// Not Kafka's: its replicas of partitions without a leader.
+        log_ends: Vec<ReplicaLogEnd> [0+] tag 10001,
+    }
+
+    /// Where the log of a replica ends.
+    ReplicaLogEnd {
+        topic_id: Uuid,
+        partition_index: i32,
+        current_leader_epoch: i32,
+        /// The epoch of the last record; -1 if unknown.
+        last_epoch: i32,
+        end_offset: i64,
+        is_estimate: bool,
     }
 
     /// The state of the broker.

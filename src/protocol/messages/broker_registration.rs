@@ -23,6 +23,8 @@ message! {
         log_dirs: Vec<Uuid>,
         /// Its epoch before a clean stop; -1 if unknown.
         previous_broker_epoch: i64 [3+] = -1,
+        /// Not Kafka's: whether its log dir is empty, or lacks logs that it had.
+        has_lost_logs: bool [0+] tag 10000,
     }
 
     /// An address of the broker.

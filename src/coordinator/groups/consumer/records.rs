@@ -212,12 +212,20 @@ pub struct Matches {
     pub since: Timestamp,
 }
 
+/// How the state of a member is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::coordinator) enum StateCodes {
+    Kafka = 0,
+    /// As the first releases did. They would take Kafka's code for a member that must give partitions up as stable.
+    FromOne = 1,
+}
+
 impl MemberState {
-    fn code(self) -> i8 {
+    fn code(self, codes: StateCodes) -> i8 {
         match self {
-            MemberState::Stable => 0,
-            MemberState::Unrevoked => 1,
-            MemberState::Unreleased => 2,
+            MemberState::Stable => codes as i8,
+            MemberState::Unrevoked => codes as i8 + 1,
+            MemberState::Unreleased => codes as i8 + 2,
             MemberState::Unknown => 127,
         }
     }
@@ -243,6 +251,7 @@ pub(in crate::coordinator) fn is_consumer_key(kind: i16) -> bool {
 pub(in crate::coordinator) fn encode(
     group_id: &str,
     record: &ConsumerRecord,
+    codes: StateCodes,
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || GroupKey { group: group_id.into() }.to_bytes(0);
     let part = |part: &str| PartKey { group: group_id.into(), part: part.into() }.to_bytes(0);
@@ -270,7 +279,7 @@ pub(in crate::coordinator) fn encode(
             let value = value.as_ref().map(|value| CurrentValue {
                 member_epoch: value.epoch,
                 previous_member_epoch: value.previous_epoch,
-                state: value.state.code(),
+                state: value.state.code(codes),
                 assigned_partitions: by_topic(&value.assigned),
                 partitions_pending_revocation: by_topic(&value.revoked),
             });
@@ -429,20 +438,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_state_has_kafkas_code_and_the_earlier_one_is_read_too() {
+    fn a_members_state_is_stored_with_kafkas_code_or_the_earlier_one() {
         let partitions = BTreeMap::from([((Uuid::random(), 0), 3)]);
         let earlier = [(MemberState::Stable, 1), (MemberState::Unrevoked, 2), (MemberState::Unreleased, 3)];
         for (kafkas, (state, earlier)) in (0..).zip(earlier) {
             let revoked = if state == MemberState::Unrevoked { partitions.clone() } else { BTreeMap::new() };
             let current = Current { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
             let record = ConsumerRecord::Current("m".to_owned(), Some(current));
-            let (kind, key, value) = encode("g", &record).unwrap();
-            let (_, mut value) = CurrentValue::from_bytes_with_version(value.unwrap()).unwrap();
-            assert_eq!(value.state, kafkas);
-            for code in [kafkas, earlier] {
-                value.state = code;
-                let value = bytes_of(Some(value.clone())).unwrap();
-                assert_eq!(decode(kind, key.clone(), value).unwrap(), Some(("g".to_owned(), record.clone())));
+            for (codes, code) in [(StateCodes::Kafka, kafkas), (StateCodes::FromOne, earlier)] {
+                let (kind, key, value) = encode("g", &record, codes).unwrap();
+                assert_eq!(CurrentValue::from_bytes_with_version(value.clone().unwrap()).unwrap().1.state, code);
+                assert_eq!(decode(kind, key, value).unwrap(), Some(("g".to_owned(), record.clone())));
             }
         }
     }

@@ -84,7 +84,10 @@ fn an_uncleanly_stopped_replica_is_not_eligible() {
     unfence(&mut image, 2);
     assert_eq!(state(&image).0, NO_LEADER, "the last leader is waited for");
     unfence(&mut image, 1);
-    assert_eq!(state(&image), (1, &[1][..], &[][..], &[][..], true), "it is the best there is");
+    assert_eq!(state(&image).0, NO_LEADER, "the logs are compared first");
+    let records = plan::elect_last_leader(&image, 1);
+    apply(&mut image, records);
+    assert_eq!(state(&image), (1, &[1][..], &[][..], &[][..], true));
     alter(&mut image, &[1, 2]);
     assert_eq!(state(&image), (1, &[1, 2][..], &[][..], &[][..], false), "who asks has looked through its log");
 }

@@ -142,3 +142,23 @@ fn an_image_of_an_older_kafka_has_no_eligible_replicas() {
     assert_eq!(own, FEATURES);
     assert_eq!(foreign, ("tiers.version", 1, 1));
 }
+
+#[test]
+fn an_upgraded_cluster_serves_share_groups_after_its_last_broker_unless_they_are_disabled() {
+    let mut image = Image::default();
+    apply(&mut image, bootstrap(1).into_iter().take(3));
+    let register = |image: &mut Image, id: NodeId, features: usize| {
+        let mut registration = Registration::new(id, ("localhost", 9092), Uuid([id as u8; 16]));
+        registration.features.truncate(features);
+        let records = register_broker(image, &registration, false).unwrap();
+        apply(image, records);
+        (served_level(image, SHARE_FEATURE), image.features().get(SHARE_FEATURE).copied())
+    };
+    assert_eq!([1, 2].map(|id| register(&mut image, id, 2)), [(0, None); 2]);
+    assert_eq!([1, 2].map(|id| register(&mut image, id, FEATURES.len())), [(0, None), (2, Some(2))]);
+    let records = update_features(&image, 1, &[update(SHARE_FEATURE, 0, UpgradeType::SafeDowngrade)], 1).unwrap();
+    apply(&mut image, records);
+    let mut restored = Image::default();
+    apply(&mut restored, image.records());
+    assert_eq!(register(&mut restored, 1, FEATURES.len()), (0, None));
+}

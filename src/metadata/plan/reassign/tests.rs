@@ -240,8 +240,8 @@ fn happens(image: &mut Image, event: &Event) -> bool {
             return true;
         }
         Event::Alter(isr) => alter_isr(image, &isr_request(image, isr)),
-        Event::Elect(true) => elect_leader(image, "t", 0, Election::Unclean),
-        Event::Elect(false) => elect_leader(image, "t", 0, Election::Preferred),
+        Event::Elect(true) => elect_leader(image, "t", 0, Election::Unclean, &Default::default()),
+        Event::Elect(false) => elect_leader(image, "t", 0, Election::Preferred, &Default::default()),
         Event::Move(target) => reassign(image, &move_to(target)),
         Event::Cancel => reassign(image, &cancel()),
         Event::Prefer => Ok(prefer_leaders(image, 10)),

@@ -1,0 +1,36 @@
+//! The feature levels that requests need, checked before anything else.
+//!
+//! A request of a disabled feature is refused with UNSUPPORTED_VERSION: as a whole, or for each group that it names.
+
+use super::{AnyOutcome, Context, permissions};
+use crate::broker::metadata::ClusterMetadata;
+use crate::metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
+use crate::protocol::{AnyMessage, ApiKey, ErrorCode};
+
+/// Returns the feature that must be enabled for an API.
+fn feature_of(api: ApiKey) -> Option<&'static str> {
+    match api {
+        ApiKey::ConsumerGroupHeartbeat | ApiKey::ConsumerGroupDescribe => Some(GROUP_FEATURE),
+        ApiKey::StreamsGroupHeartbeat | ApiKey::StreamsGroupDescribe => Some(STREAMS_FEATURE),
+        ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
+        | ApiKey::DescribeShareGroupOffsets
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets => Some(SHARE_FEATURE),
+        _ => None,
+    }
+}
+
+/// Checks that the cluster serves a request.
+///
+/// # Errors
+/// The whole response, if it does not.
+pub(super) fn check(context: &Context, api: ApiKey, request: &mut dyn AnyMessage) -> Result<(), AnyOutcome> {
+    let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
+    match feature_of(api).is_some_and(is_disabled) {
+        true => Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION)),
+        false => Ok(()),
+    }
+}

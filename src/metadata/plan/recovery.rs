@@ -1,0 +1,254 @@
+//! Elects a leader if no replica is known to have all records: the one with the longest log (KIP-966's unclean recovery).
+//!
+//! That happens if all in-sync and eligible replicas have stopped uncleanly, as in a power loss. Each may have lost the
+//! end of its log, and the other replicas will truncate whatever the new leader lacks. So the brokers report where their
+//! logs of leaderless partitions end, with each heartbeat.
+//!
+//! ```text
+//! all replicas have reported                the longest log leads: by the epoch of its last record, then by its end
+//! the last leader has, and kept its disk    the others get some time, and then the longest reported log leads
+//! otherwise                                 the partition waits, until an operator requests an unclean election
+//! ```
+//! Apache Kafka elects the last leader, even with an empty disk. The reports are not stored, because a new controller
+//! gets them with the next heartbeats.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::change::Change;
+use super::failover::NO_LEADER;
+use crate::common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
+use crate::metadata::image::{Image, PartitionImage, TopicImage};
+use crate::metadata::records::MetadataRecord;
+
+/// A replicated partition without a leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leaderless {
+    /// The partition.
+    pub id: TopicPartition,
+    /// The id of its topic.
+    pub topic_id: Uuid,
+    /// Its leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// Whether it is elected by the ends of the logs.
+    pub needs_recovery: bool,
+}
+
+/// Where a replica's log ends while its partition has no leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The id of the topic.
+    pub topic_id: Uuid,
+    /// The partition.
+    pub partition: i32,
+    /// The leader epoch of the partition. The log does not change in it.
+    pub leader_epoch: LeaderEpoch,
+    /// The epoch of the last record; -1 if unknown.
+    pub last_epoch: LeaderEpoch,
+    /// The log end offset.
+    pub offset: Offset,
+    /// Whether the offset is only the saved high watermark, because the log is not open.
+    pub is_estimate: bool,
+}
+
+impl LogEnd {
+    fn is_after(&self, other: &LogEnd) -> bool {
+        match self.last_epoch >= 0 && other.last_epoch >= 0 {
+            true => (self.last_epoch, self.offset) > (other.last_epoch, other.offset),
+            false => self.offset > other.offset,
+        }
+    }
+}
+
+impl PartitionImage {
+    /// Returns whether it has no leader and several replicas, none of which is known to have all records.
+    pub fn needs_recovery(&self) -> bool {
+        self.leader == NO_LEADER && self.isr.is_empty() && self.eligible.is_empty() && self.replicas.len() > 1
+    }
+}
+
+/// Returns the partitions whose log ends broker `id` must report.
+pub fn leaderless(image: &Image, id: NodeId) -> Vec<Leaderless> {
+    let mut found = Vec::new();
+    for topic in image.topics() {
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            if partition.leader == NO_LEADER && partition.replicas.len() > 1 && partition.replicas.contains(&id) {
+                found.push(Leaderless {
+                    id: TopicPartition::new(topic.name.as_str(), index),
+                    topic_id: topic.id,
+                    leader_epoch: partition.leader_epoch,
+                    needs_recovery: partition.needs_recovery(),
+                });
+            }
+        }
+    }
+    found
+}
+
+/// The last report of a broker.
+#[derive(Debug)]
+struct Report {
+    broker_epoch: i64,
+    /// Each log end, with the time of its first report.
+    ends: HashMap<(Uuid, usize), (LogEnd, Duration)>,
+}
+
+/// The log ends that the brokers have reported to the active controller.
+#[derive(Debug, Default)]
+pub struct LogEnds {
+    reports: HashMap<NodeId, Report>,
+}
+
+impl LogEnds {
+    /// Replaces the report of a broker.
+    pub fn report(&mut self, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
+        let before = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
+        let ends = ends.iter().filter_map(|end| {
+            let key = (end.topic_id, usize::try_from(end.partition).ok()?);
+            let known = before.as_ref().and_then(|report| report.ends.get(&key));
+            Some((key, (*end, known.filter(|(known, _)| known == end).map_or(now, |(_, since)| *since))))
+        });
+        self.reports.insert(id, Report { broker_epoch, ends: ends.collect() });
+    }
+
+    /// Elects leaders for the partitions that broker `id` has reported, as far as that is possible. The last leader of a
+    /// partition waits for the other replicas for `patience`.
+    pub fn elect(&self, image: &Image, id: NodeId, patience: Duration, now: Duration) -> Vec<MetadataRecord> {
+        let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
+        let elected = reported.filter_map(|(topic_id, index)| {
+            let topic = image.topic_by_id(*topic_id)?;
+            let partition = topic.partitions.get(*index).filter(|partition| partition.needs_recovery())?;
+            let since = |node: &NodeId| {
+                let (end, since) = self.end_of(image, *node, topic, *index)?;
+                (!end.is_estimate).then_some(since)
+            };
+            let has_waited = partition.last_known_eligible.iter().filter_map(since).any(|at| now >= at + patience);
+            let is_complete = has_waited || partition.replicas.iter().all(|node| since(node).is_some());
+            elect(image, topic, *index, self.longest(image, topic, *index).filter(|_| is_complete)?)
+        });
+        elected.collect()
+    }
+
+    /// Returns the available replica with the longest reported log. Of equal ones it prefers the last leader.
+    pub(super) fn longest(&self, image: &Image, topic: &TopicImage, index: usize) -> Option<NodeId> {
+        let partition = topic.partitions.get(index)?;
+        let last = partition.last_known_eligible.iter().filter(|node| partition.replicas.contains(node));
+        let ends =
+            last.chain(&partition.replicas).filter_map(|id| Some((*id, self.end_of(image, *id, topic, index)?.0)));
+        ends.reduce(|best, next| if next.1.is_after(&best.1) { next } else { best }).map(|(id, _)| id)
+    }
+
+    /// Returns the log end of an available replica and when it was first reported, if the report is current.
+    fn end_of(&self, image: &Image, id: NodeId, topic: &TopicImage, index: usize) -> Option<(LogEnd, Duration)> {
+        let (broker, report) = (image.broker(id)?, self.reports.get(&id)?);
+        let (end, since) = *report.ends.get(&(topic.id, index))?;
+        let is_current = end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
+        (is_current && broker.is_active() && broker.epoch == report.broker_epoch).then_some((end, since))
+    }
+}
+
+/// Elects broker `id` for the partitions that need recovery and that it led last. It is of a release that reports no
+/// log ends.
+pub fn elect_last_leader(image: &Image, id: NodeId) -> Vec<MetadataRecord> {
+    let partitions = image.topics().flat_map(|topic| topic.partitions.iter().enumerate().map(move |one| (topic, one)));
+    let led =
+        partitions.filter(|(_, (_, partition))| partition.needs_recovery() && partition.last_known_eligible == [id]);
+    led.filter_map(|(topic, (index, _))| elect(image, topic, index, id)).collect()
+}
+
+fn elect(image: &Image, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
+    let mut change = Change::of(image, topic, index)?;
+    change.longest = Some(leader);
+    change.finish().map(MetadataRecord::PartitionChange)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::change::tests::{keep, restart};
+    use super::super::failover::tests::{apply, cluster, fence, unfence};
+    use super::*;
+    use crate::metadata::plan::{self, Election, Registration};
+
+    const PATIENCE: Duration = Duration::from_secs(9);
+
+    /// Returns a cluster whose three brokers have lost power. Broker 3 is the last leader, and may have a new disk.
+    fn after_power_loss(keeps_eligible: bool, has_new_disk: bool) -> Image {
+        let mut image = cluster(&[&[3, 1, 2]]);
+        if keeps_eligible {
+            keep(&mut image);
+        }
+        [1, 2].into_iter().for_each(|id| restart(&mut image, id, false));
+        let log_dir = if has_new_disk { Uuid::random() } else { image.broker(3).unwrap().log_dirs[0] };
+        let records = plan::register_broker(&image, &Registration::new(3, ("localhost", 9092), log_dir), false);
+        apply(&mut image, records.unwrap());
+        image
+    }
+
+    /// Unfences a broker, which reports its log end. Returns the leader afterwards.
+    fn report(image: &mut Image, ends: &mut LogEnds, id: NodeId, end: (LeaderEpoch, Offset), now: Duration) -> NodeId {
+        unfence(image, id);
+        let Leaderless { topic_id, leader_epoch, .. } = leaderless(image, id).remove(0);
+        let end = LogEnd { topic_id, partition: 0, leader_epoch, last_epoch: end.0, offset: end.1, is_estimate: false };
+        ends.report((id, image.broker(id).unwrap().epoch), &[end], now);
+        let records = ends.elect(image, id, PATIENCE, now);
+        apply(image, records);
+        image.partition("t", 0).unwrap().leader
+    }
+
+    #[test]
+    fn the_longest_log_leads_when_all_replicas_have_reported() {
+        for (reported, leader) in [
+            ([(4, 100), (4, 100), (4, 100)], 3),
+            ([(4, 90), (4, 100), (4, 80)], 2),
+            ([(4, 90), (3, 100), (3, 100)], 1),
+            ([(4, 90), (-1, 100), (-1, 0)], 2),
+        ] {
+            let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+            let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], PATIENCE));
+            assert_eq!(leaders, [NO_LEADER, NO_LEADER, leader], "{reported:?}");
+            assert!(image.partition("t", 0).unwrap().recovering);
+        }
+    }
+
+    #[test]
+    fn the_last_leader_waits_for_a_missing_replica_only_for_some_time() {
+        let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+        assert_eq!(report(&mut image, &mut ends, 1, (4, 100), Duration::ZERO), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE + PATIENCE / 2), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 2 * PATIENCE), 1);
+    }
+
+    #[test]
+    fn after_a_lost_disk_the_partition_waits_for_all_replicas_or_an_operator() {
+        for (keeps_eligible, is_forced) in [(true, true), (true, false), (false, true), (false, false)] {
+            let (mut image, mut ends) = (after_power_loss(keeps_eligible, true), LogEnds::default());
+            for now in [Duration::ZERO, 100 * PATIENCE] {
+                assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
+                assert_eq!(report(&mut image, &mut ends, 1, (4, 90), now), NO_LEADER);
+            }
+            assert_eq!(elect_last_leader(&image, 3), []);
+            if is_forced {
+                let records = plan::elect_leader(&image, "t", 0, Election::Unclean, &ends).unwrap();
+                apply(&mut image, records);
+                assert_eq!(image.partition("t", 0).unwrap().leader, 1);
+            } else {
+                assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), 2);
+            }
+        }
+    }
+
+    #[test]
+    fn the_report_of_a_broker_that_has_gone_since_does_not_count() {
+        for restarts in [false, true] {
+            let (mut image, mut ends) = (after_power_loss(true, true), LogEnds::default());
+            report(&mut image, &mut ends, 1, (4, 100), PATIENCE);
+            fence(&mut image, 1);
+            if restarts {
+                restart(&mut image, 1, false);
+                unfence(&mut image, 1);
+            }
+            assert_eq!([2, 3].map(|id| report(&mut image, &mut ends, id, (4, 9), PATIENCE)), [NO_LEADER; 2]);
+        }
+    }
+}

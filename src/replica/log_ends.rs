@@ -1,0 +1,44 @@
+//! What a broker reports about its logs, so that the controller elects no replica that has lost records.
+
+use std::collections::BTreeSet;
+
+use super::manager::ReplicaManager;
+use crate::common::ids::TopicPartition;
+use crate::log::checkpoint::Offsets;
+use crate::metadata::plan::{Leaderless, LogEnd};
+
+/// Returns whether a log dir may be new, or lacks the folder of one that had records.
+pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks: &Offsets, was_clean: bool) -> bool {
+    let mut lost = high_watermarks.iter().filter(|(id, offset)| **offset > 0 && !folders.contains(id));
+    let Some((partition, high_watermark)) = lost.next() else { return folders.is_empty() && !was_clean };
+    tracing::error!(%partition, high_watermark, others = lost.count(), "the folder of a partition with records is missing");
+    true
+}
+
+impl ReplicaManager {
+    /// Returns whether the log dir was empty at the start, or lacked logs that it had.
+    pub fn has_lost_logs(&self) -> bool {
+        self.has_lost_logs
+    }
+
+    /// Returns where the log of a partition without a leader ends. Does not open it.
+    pub fn log_end(&self, Leaderless { id, topic_id, leader_epoch, .. }: &Leaderless) -> LogEnd {
+        let (topic_id, leader_epoch) = (*topic_id, *leader_epoch);
+        let empty =
+            LogEnd { topic_id, partition: id.partition, leader_epoch, last_epoch: -1, offset: 0, is_estimate: false };
+        if !self.has(id) {
+            return empty;
+        }
+        // Until the replica has applied this leader epoch, its log may still change.
+        match self
+            .get(&id.topic, id.partition)
+            .filter(|it| (it.topic_id(), it.leader_epoch()) == (topic_id, leader_epoch))
+        {
+            Some(partition) => {
+                let offset = partition.log_end_offset();
+                LogEnd { last_epoch: partition.epoch_of(offset - 1), offset, ..empty }
+            }
+            None => LogEnd { offset: self.offsets(id).1, is_estimate: true, ..empty },
+        }
+    }
+}
