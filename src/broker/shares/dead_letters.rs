@@ -3,7 +3,7 @@
 //! ```text
 //! partition    the record's, modulo the number of partitions of the topic
 //! headers      __dlq.errors.topic, partition, offset, group, delivery.count, message
-//! key, value   those of the record, if errors.deadletterqueue.copy.record.enable is set
+//! key, value   those of the record, if errors.deadletterqueue.copy.record.enable is set and they fit into the topic
 //! ```
 //! The record stays under way until its dead letter is on all in-sync replicas. If the topic is missing, misnamed or not
 //! allowed, the log says so once, and the record waits until that is mended. Without a dead-letter topic in the configs of the
@@ -19,6 +19,8 @@ use crate::broker::tiered::Wanted;
 use crate::common::ids::{NodeId, Offset};
 use crate::config::{Values, share, topic as topic_key};
 use crate::coordinator::share::partition::DeadLetters;
+use crate::log::ReadError;
+use crate::log::append::DECOMPRESSED_LIMIT;
 use crate::metadata::plan::{self, CreateTopic};
 use crate::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use crate::protocol::{ErrorCode, Records, Str};
@@ -29,8 +31,6 @@ const REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 /// The maximum number of records in a batch, and the size from which on it is sent.
 const MOST: Offset = 500;
 const FULL: usize = 256 << 10;
-/// The maximum decompressed size of a batch of the log.
-const MAX_BATCH: usize = 64 << 20;
 
 /// The reason why a dead letter cannot be written now.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -58,32 +58,36 @@ impl SharePartitions {
     pub(super) async fn bury(&self, led: &LedShare, letters: DeadLetters) {
         let (mut rest, most) = REST;
         let (mut next, mut reported) = (letters.first, None);
-        // A record whose copy is too large for the topic is only named.
-        let mut copies = true;
+        // How many dead letters a batch has at most, and whether the next one is too large with its copy.
+        let (mut count, mut is_too_large) = (MOST, false);
         while next <= letters.last {
             let values = self.group_values(&led.key.group_id);
-            let name = values.get(share::DEAD_LETTER_TOPIC);
-            if name.is_empty() {
-                return;
-            }
-            let copies_this = copies && values.get(share::DEAD_LETTER_COPY);
+            let Some(name) = self.dead_letter_topic(&values) else { return };
+            let copies = !is_too_large && values.get(share::DEAD_LETTER_COPY);
+            let mut after = next + 1;
             let buried = async {
                 let grave = self.grave(&name, led.key.partition).await?;
-                let letters = DeadLetters { first: next, last: letters.last.min(next + MOST - 1), ..letters };
-                let originals = if copies_this { Some(self.originals(led, letters).await?) } else { None };
-                let (batch, after) = self.letters(led, letters, originals)?;
-                self.produce(&grave, batch).await.map_err(Obstacle::Failed)?;
-                Ok(after)
+                let letters = DeadLetters { first: next, last: letters.last.min(next + count - 1), ..letters };
+                let originals = if copies { Some(self.originals(led, next).await?) } else { None };
+                let batch;
+                (batch, after) = self.letters(led, letters, originals)?;
+                self.produce(&grave, batch).await.map_err(Obstacle::Failed)
             };
             match buried.await {
-                Ok(after) => {
-                    (next, copies, rest) = (after, true, REST.0);
+                Ok(()) => {
+                    (next, count, is_too_large, rest) = (after, MOST.min(2 * count), false, REST.0);
                     continue;
                 }
+                // Only the topic's leader knows what fits, because it may compress the batch.
                 Err(Obstacle::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
-                    if copies_this =>
+                    if after > next + 1 || copies =>
                 {
-                    copies = false;
+                    is_too_large = after == next + 1;
+                    count = ((after - next) / 2).max(1);
+                    if is_too_large {
+                        let (group, partition) = (&led.key.group_id, led.partition.id());
+                        tracing::warn!(group, %partition, offset = next, topic = name, "a dead letter lacks the key and value of its record: they exceed max.message.bytes");
+                    }
                     continue;
                 }
                 Err(obstacle) => {
@@ -115,13 +119,8 @@ impl SharePartitions {
                 (topic_key::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE.name(), "true"),
                 ("message.timestamp.type", "CreateTime"),
             ];
-            let wanted = CreateTopic {
-                name: name.to_owned(),
-                partitions: -1,
-                replication_factor: -1,
-                configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect(),
-                ..CreateTopic::default()
-            };
+            let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
+            let wanted = CreateTopic { configs, ..CreateTopic::by_use(name, &broker) };
             match self.to_controller.create_topic(wanted).await {
                 Err(refusal) if refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS => {
                     return Err(Obstacle::Failed(refusal.code));
@@ -142,12 +141,16 @@ impl SharePartitions {
         })
     }
 
-    /// Returns batches with the first of these records, from the log or from the object store.
-    async fn originals(&self, led: &LedShare, DeadLetters { first, last, .. }: DeadLetters) -> Result<Bytes, Obstacle> {
+    /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
+    async fn originals(&self, led: &LedShare, first: Offset) -> Result<Bytes, Obstacle> {
         let Some(old_segments) = self.partitions.old_segments.as_ref().filter(|_| led.partition.is_remote(first))
         else {
-            let read = led.partition.log_reader().read(first, FULL, last + 1, true);
-            return read.map(|read| read.records).map_err(|_| Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
+            // The batch of the last record may continue after it.
+            return match led.partition.log_reader().read(first, FULL, Offset::MAX, true) {
+                Ok(read) => Ok(read.records),
+                Err(ReadError::OffsetOutOfRange { .. }) if first < led.partition.log_start_offset() => Ok(Bytes::new()),
+                Err(_) => Err(Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
+            };
         };
         let wanted = Wanted { offset: first, max_bytes: FULL, read_committed: false };
         let found = old_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
@@ -189,7 +192,7 @@ impl SharePartitions {
         };
         if let Some(originals) = &originals {
             'read: for batch in batches(originals).map_while(Result::ok) {
-                let Ok(body) = batch.body(MAX_BATCH) else { break };
+                let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { break };
                 for record in body.iter().map_while(Result::ok).filter(|record| record.offset >= first) {
                     // Offsets without a record have no dead letter.
                     if record.offset > last {

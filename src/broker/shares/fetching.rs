@@ -67,7 +67,7 @@ impl SharePartitions {
             self.begin(fetch.group_id, &fetch.member).await;
         }
         let mut place = Place { waiter: Waiter::new(), queues: Vec::new() };
-        let mut is_late = fetch.max_wait.is_zero();
+        let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {

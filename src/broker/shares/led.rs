@@ -36,6 +36,8 @@ use crate::replica::{FetchFrom, Partition, Waiter};
 
 /// How often a change is sent to the share coordinator before its members get an error.
 const ATTEMPTS: usize = 8;
+/// The pause after a change could not be stored.
+const FAILED_WRITE_REST: Duration = Duration::from_secs(1);
 /// How often the log is read again if it has only batches that no member gets.
 const READS: usize = 16;
 
@@ -104,7 +106,7 @@ impl LedShare {
         let configs = shares.states.config_version();
         let values = shares.group_values(&key.group_id);
         let (machine, step) =
-            SharePartition::load(rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
+            SharePartition::load(shares.rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
         let state = LedState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
         let led = Arc::new(LedShare {
             key: key.clone(),
@@ -257,8 +259,9 @@ impl LedShare {
         let version = shares.states.config_version();
         if self.state.lock().configs != version {
             let values = shares.group_values(&self.key.group_id);
+            let rules = shares.rules(&values);
             let mut state = self.state.lock();
-            state.machine.set_rules(rules(&values));
+            state.machine.set_rules(rules);
             (state.read_committed, state.configs) = (reads_committed(&values), version);
         }
     }
@@ -381,6 +384,11 @@ impl LedShare {
             }
             Err(code) => {
                 tracing::warn!(%code, group = self.key.group_id, partition = %self.partition.id(), "could not store the state of a share partition");
+                // The next write follows at once, and may fail at once. The next leader continues from the stored state.
+                if shares.node.shutdown.unless_begun(shares.node.socket_clock.sleep(FAILED_WRITE_REST)).await.is_none()
+                {
+                    self.end();
+                }
                 Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
             }
         }
@@ -439,15 +447,21 @@ impl SharePartitions {
     pub(super) fn group_values(&self, group_id: &str) -> Values {
         self.partitions.metadata.read(|image| plan::group_values(image, &self.node.values(), group_id))
     }
-}
 
-fn rules(values: &Values) -> ShareRules {
-    ShareRules {
-        lock_ms: share::time(values, share::GROUP_RECORD_LOCK_DURATION_MS),
-        delivery_limit: i16::try_from(share::count(values, share::GROUP_DELIVERY_COUNT_LIMIT)).unwrap_or(i16::MAX),
-        max_locks: share::count(values, share::GROUP_PARTITION_MAX_RECORD_LOCKS).into(),
-        may_renew: values.get(share::RENEW_ACKNOWLEDGE_ENABLE),
-        has_dead_letters: !values.get(share::DEAD_LETTER_TOPIC).is_empty(),
+    /// Returns the dead-letter topic in a group's configs, if it has one and `share.version` allows it.
+    pub(super) fn dead_letter_topic(&self, values: &Values) -> Option<String> {
+        let level = self.partitions.metadata.read(|image| plan::served_level(image, plan::SHARE_FEATURE));
+        Some(values.get(share::DEAD_LETTER_TOPIC)).filter(|name| level >= 2 && !name.is_empty())
+    }
+
+    fn rules(&self, values: &Values) -> ShareRules {
+        ShareRules {
+            lock_ms: share::time(values, share::GROUP_RECORD_LOCK_DURATION_MS),
+            delivery_limit: i16::try_from(share::count(values, share::GROUP_DELIVERY_COUNT_LIMIT)).unwrap_or(i16::MAX),
+            max_locks: share::count(values, share::GROUP_PARTITION_MAX_RECORD_LOCKS).into(),
+            may_renew: values.get(share::RENEW_ACKNOWLEDGE_ENABLE),
+            has_dead_letters: self.dead_letter_topic(values).is_some(),
+        }
     }
 }
 
