@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -76,17 +77,24 @@ pub struct Topics {
     open: Mutex<BTreeMap<String, Arc<Traffic>>>,
     /// The sum of the topics that are no longer reported.
     closed: Traffic,
+    /// The number of topics at which the closed ones are removed next.
+    sweep_at: AtomicUsize,
 }
 
 impl Topics {
     /// Returns the counters of a topic.
     pub fn of(&self, topic: &str) -> Arc<Traffic> {
-        self.open.lock().entry(topic.to_owned()).or_default().clone()
+        let mut open = self.open.lock();
+        // Otherwise deleted topics would stay until the metrics are read. The cost for each new topic is constant.
+        if open.len() >= self.sweep_at.load(Ordering::Relaxed) {
+            self.remove_closed(&mut open);
+            self.sweep_at.store(2 * open.len() + 1, Ordering::Relaxed);
+        }
+        open.entry(topic.to_owned()).or_default().clone()
     }
 
-    /// Returns the topics with an open partition, and the sum of all topics.
-    pub fn all(&self) -> (Vec<(String, Arc<Traffic>)>, Traffic) {
-        let mut open = self.open.lock();
+    /// Adds the topics without an open partition to `closed`.
+    fn remove_closed(&self, open: &mut BTreeMap<String, Arc<Traffic>>) {
         open.retain(|_, traffic| {
             // New references are only made under this lock.
             let is_open = Arc::strong_count(traffic) > 1;
@@ -95,6 +103,12 @@ impl Topics {
             }
             is_open
         });
+    }
+
+    /// Returns the topics with an open partition, and the sum of all topics.
+    pub fn all(&self) -> (Vec<(String, Arc<Traffic>)>, Traffic) {
+        let mut open = self.open.lock();
+        self.remove_closed(&mut open);
         let sum = Traffic::default();
         sum.add_all(&self.closed);
         open.values().for_each(|traffic| sum.add_all(traffic));
@@ -120,6 +134,14 @@ mod tests {
             assert_eq!(open.iter().map(|(topic, _)| topic.as_str()).collect::<Vec<_>>(), ["kept"]);
             assert_eq!((sum.get(Flow::BytesIn), sum.get(Flow::BytesOut)), (12, 0));
         }
+    }
+
+    #[test]
+    fn deleted_topics_are_forgotten_although_no_metrics_are_read() {
+        let topics = Topics::default();
+        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(Flow::BytesIn, 1));
+        assert!(topics.open.lock().len() < 3);
+        assert_eq!(topics.all().1.get(Flow::BytesIn), 1_000);
     }
 
     #[test]
