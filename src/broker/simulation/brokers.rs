@@ -16,6 +16,7 @@ use crate::log::{Handles, LogConfig, LogDir, ReadError};
 use crate::metadata::Image;
 use crate::metadata::plan::{self, Heartbeat, Registration};
 use crate::protocol::ErrorCode;
+use crate::record::batches;
 use crate::replica::{
     FetchError, FetchFrom, FollowError, IsrRequest, IsrState, LeaderData, Partition, PartitionSpec, Position,
     ReplicaFetch, ReplicaManager, Throttled,
@@ -87,8 +88,8 @@ pub(super) struct Node {
     pub(super) full: bool,
     /// The epoch with which its broker was stopped cleanly, until it is started again.
     pub(super) stopped: Option<i64>,
-    /// Whether it was ever stopped cleanly, and so wrote a producer snapshot.
-    pub(super) has_snapshot: bool,
+    /// How often its log dir got a new id.
+    pub(super) formatted: u8,
     /// Whether its disk is slow, with everything that depends on it.
     pub(super) slow: bool,
     pub(super) up: Option<Up>,
@@ -102,7 +103,7 @@ impl Node {
             wrong: 0,
             full: false,
             stopped: None,
-            has_snapshot: false,
+            formatted: 0,
             slow: false,
             up: None,
         }
@@ -175,6 +176,7 @@ impl World {
                 Ok((_, records)) => Ok(records),
                 Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
             });
+            self.report_log_end(id, epoch);
             let may_stop = self.controllers.image.broker(id).is_some_and(|known| known.fenced);
             // If no broker takes over, it is stopped all the same, sooner or later.
             if beat.want_shut_down && (may_stop || self.chance(5)) {
@@ -194,14 +196,39 @@ impl World {
             self.trace(|| format!("{id} has epoch {epoch}"));
             return;
         }
-        let log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
-        let mut registration =
-            Registration { incarnation_id: incarnation, ..Registration::new(id, ("localhost", 9092), log_dir) };
+        let hides = self.wrong == Wrong::ElectsTheLastLeader;
+        let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
+        log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
+        let has_lost_logs = !hides && self.up(id).unwrap().manager.has_lost_logs();
+        let mut registration = Registration {
+            incarnation_id: incarnation,
+            has_lost_logs,
+            ..Registration::new(id, ("localhost", 9092), log_dir)
+        };
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
         if self.wrong == Wrong::HidesItsFall {
             registration.previous_epoch = self.controllers.image.broker(id).map_or(-1, |known| known.epoch);
         }
         self.decide(None, |image| Ok(plan::register_broker(image, &registration, false).unwrap()));
+    }
+
+    /// Reports where the broker's log ends if the partition has no leader. The controller may then elect one.
+    fn report_log_end(&mut self, id: NodeId, epoch: i64) {
+        let (now, up) = (self.controllers.now, self.nodes[&id].up.as_ref().unwrap());
+        if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
+            return;
+        }
+        let ends: Vec<_> = plan::leaderless(&up.image, id).iter().map(|it| up.manager.log_end(it)).collect();
+        self.controllers.log_ends.report((id, epoch), &ends, now);
+        let (image, patience) = (&self.controllers.image, self.patience());
+        let records = match self.wrong {
+            Wrong::ElectsTheLastLeader => plan::elect_last_leader(image, id),
+            _ => self.controllers.log_ends.elect(image, id, patience, now),
+        };
+        if !records.is_empty() {
+            self.trace(|| format!("{id} reports {ends:?}, and a leader is elected"));
+            self.decide(None, |_| Ok(records));
+        }
     }
 
     /// Applies the next metadata changes. A broker that is far behind applies all but a few of those that it has
@@ -227,7 +254,7 @@ impl World {
     fn apply_metadata(&mut self, id: NodeId) {
         let now = self.monotonic(id);
         let min_in_sync = if self.wrong == Wrong::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
-        let log = self.log.clone();
+        let (log, forgets) = (self.log.clone(), self.wrong == Wrong::ForgetsBatchesInFlight);
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
         let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
@@ -244,10 +271,14 @@ impl World {
             }
             return;
         }
+        let forgets = forgets && up.manager.get(TOPIC, 0).is_none();
         let partition = match up.manager.open_blocking(spec.clone()) {
             Ok(partition) => partition,
             Err(error) => return self.stop_on(id, &error),
         };
+        if forgets {
+            partition.with_log(|log| log.producers_mut().forget_history());
+        }
         let before = partition.leader_epoch();
         partition.apply(&spec, now);
         if spec.leader_epoch != before || spec.leader == id {
@@ -319,6 +350,9 @@ impl World {
         let Some(partition) = self.partition(id) else { return };
         let now = self.wall(id);
         let done = match answer {
+            Answer::Records(data) if self.wrong == Wrong::RefusesAnEarlierBatch && begins_before(&data, &at) => {
+                Err(FollowError::Overtaken)
+            }
             Answer::Records(data) => partition.append_fetched(&at, data, now),
             Answer::Diverging(epoch, end) => {
                 self.trace(|| format!("{id} at {at:?} learns that epoch {epoch} ends at {end}"));
@@ -386,6 +420,11 @@ impl World {
             self.messages.push_back(Message::AlterIsr { from: id, epoch, request });
         }
     }
+}
+
+/// Returns whether the first batch of a response begins before the offset of its fetch.
+fn begins_before(data: &LeaderData, at: &Position) -> bool {
+    batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
 }
 
 fn spec(image: &Image, local: NodeId, min_in_sync_replicas: i32, config: LogConfig) -> Option<PartitionSpec> {

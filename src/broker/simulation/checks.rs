@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Checks that the records of each idempotent producer up to `good` are there once and in order. This begins with
-    /// the first record that is still there, and leaves out the records that the producer no longer waited for.
+    /// the first record that is still there.
     fn check_sequences(&self, log: &Held, good: Offset) {
         let mut next: BTreeMap<ProducerId, i32> = BTreeMap::new();
         for (producer, sequence) in log.records(&(log.start..good)).iter().map(|value| parse_value(value)) {
@@ -104,16 +104,9 @@ impl World {
             }
             let first = if log.start == 0 { 0 } else { sequence };
             let next = next.entry(producer).or_insert(first);
-            while *next < sequence && self.no_longer_waited_for(producer, *next) {
-                *next += 1;
-            }
             assert_eq!(*next, sequence, "{} has another record of producer {producer} than the next", log.id);
             *next += 1;
         }
-    }
-
-    fn no_longer_waited_for(&self, producer: ProducerId, sequence: i32) -> bool {
-        self.producers.iter().any(|known| known.id == producer && known.had.contains(&sequence))
     }
 }
 
@@ -151,6 +144,9 @@ fn values(partition: &Partition) -> Vec<String> {
             let body = batch.body(1 << 20).unwrap_or_else(|error| unreadable(offset, &error));
             for record in body.iter() {
                 let record = record.unwrap_or_else(|error| unreadable(offset, &error));
+                if record.offset < offset {
+                    continue;
+                }
                 values.push(match record.key.unwrap() {
                     KEY => String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
                     key => commit_value(key, record.value),

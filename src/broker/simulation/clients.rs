@@ -4,16 +4,9 @@
 //! An idempotent producer has up to five batches in flight to one broker, and keeps their order: batches after a
 //! refused one are sent again after it. It looks for another broker when it is refused, and also after a timeout. Its
 //! batches may therefore be in the log already, or arrive late.
-//!
-//! A producer snapshot has the last batch of each producer, as in Apache Kafka. One is written at each stop and with
-//! each new segment. A broker that started from a snapshot therefore does not know the four batches before that. If one
-//! of them was not acknowledged and is sent again, the broker refuses it with an error. The batch is in the log once
-//! all the same, and the producer no longer waits for it. But it was never acknowledged, so the next leader may lack
-//! it. If that leader knows the producer, it reports the gap, and the batch is sent again. If it does not know the
-//! producer, it accepts any sequence, as Apache Kafka's does.
+//! Every leader must know each of them as a duplicate.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,13 +26,10 @@ pub(super) const KEY: &[u8] = b"k";
 /// A producer. Without an id it sends each record once.
 pub(super) struct Producer {
     pub(super) id: ProducerId,
-    /// The sequence of the next record, even if it is not sent to the broker.
+    /// The number of the next batch, even if it is not sent to the broker.
     next: i32,
-    /// The records that are not acknowledged.
+    /// The batches that are not acknowledged.
     queue: VecDeque<Sent>,
-    /// Records that the producer no longer waits for although they were not acknowledged, because a leader reported
-    /// that it has them.
-    pub(super) had: BTreeSet<i32>,
     /// The broker that it sends to.
     leader: Option<NodeId>,
 }
@@ -58,15 +48,17 @@ struct UnderWay {
 
 impl Producer {
     pub(super) fn new(id: ProducerId) -> Producer {
-        Producer { id, next: 0, queue: VecDeque::new(), had: BTreeSet::new(), leader: None }
+        Producer { id, next: 0, queue: VecDeque::new(), leader: None }
     }
 
     fn batch(&self, sequence: i32, now: Timestamp) -> Bytes {
-        let base_sequence = if self.id < 0 { -1 } else { sequence };
+        let base_sequence = if self.id < 0 { -1 } else { sequence * batch_len(self.id) };
         let epoch = if self.id < 0 { -1 } else { 0 };
         let producer = ProducerState { id: self.id, epoch, base_sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
-        builder.append(now, Some(KEY), Some(value(self.id, sequence).as_bytes()), std::iter::empty());
+        for value in values(self.id, sequence) {
+            builder.append(now, Some(KEY), Some(value.as_bytes()), std::iter::empty());
+        }
         builder.build().unwrap()
     }
 
@@ -79,16 +71,6 @@ impl Producer {
         self.leader = None;
     }
 
-    /// Handles a leader that lacks records which another leader had. Returns whether all of these may be missing; if
-    /// so, they are sent again.
-    fn sends_again(&mut self, lacking: Range<i32>) -> bool {
-        let may_be = !lacking.is_empty() && lacking.clone().all(|sequence| self.had.remove(&sequence));
-        if may_be {
-            lacking.rev().for_each(|sequence| self.queue.push_front(Sent { sequence, under_way: None }));
-        }
-        may_be
-    }
-
     /// Handles the end of a broker.
     pub(super) fn forget(&mut self, node: NodeId) {
         if self.leader == Some(node) {
@@ -97,9 +79,14 @@ impl Producer {
     }
 }
 
-/// Returns the value of a record: its producer and its sequence.
-fn value(id: ProducerId, sequence: i32) -> String {
-    format!("{id}:{sequence}")
+/// Returns how many records a batch of a producer has. With several, a log may start inside a batch.
+pub(super) fn batch_len(id: ProducerId) -> i32 {
+    if id == 1 { 3 } else { 1 }
+}
+
+/// Returns the values of the records in a batch: their producer and their sequence.
+fn values(id: ProducerId, batch: i32) -> impl Iterator<Item = String> {
+    (0..batch_len(id)).map(move |index| format!("{id}:{}", batch * batch_len(id) + index))
 }
 
 /// Returns the producer and the sequence in a record's value.
@@ -153,41 +140,23 @@ impl World {
             }
             Ok((appended, None)) => {
                 producer.queue.remove(place);
-                self.acknowledge(appended.first_offset, value(id, sequence));
+                self.acknowledge(appended.first_offset, id, sequence);
             }
             Err(WriteError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
             Err(WriteError::Log(AppendError::OutOfOrderSequence { expected, .. })) => {
                 producer.give_up();
-                if place > 0 || !self.truly_leads(node) || self.producers[which].sends_again(expected..sequence) {
-                    return;
-                }
-                // All records before the first one that the producer waits for were acknowledged, so every leader must
-                // know them.
+                // All batches before the first one that the producer waits for were acknowledged, so every leader must
+                // know them, and those after it that it has.
                 assert!(
-                    expected > sequence && self.has_forgotten(node, id),
-                    "leader {node} wants {expected} of producer {id}, and {sequence} is the first not acknowledged"
+                    place > 0 || !self.truly_leads(node),
+                    "leader {node} lacks batch {sequence} of producer {id} or an earlier one: it expects sequence {expected}"
                 );
-                let producer = &mut self.producers[which];
-                producer.queue.retain(|sent| sent.sequence >= expected);
-                producer.had.extend(sequence..expected);
-                producer.next = producer.next.max(expected);
-                self.trace(|| {
-                    format!("sequence {sequence} of producer {id} is out of order, and it goes on at {expected}")
-                });
             }
             // The broker's clock is wrong by more than an hour.
             Err(WriteError::Log(AppendError::InvalidTimestamp { .. })) => producer.give_up(),
             Err(WriteError::NotLeader(_) | WriteError::NotEnoughReplicas { .. }) => producer.give_up(),
             Err(error) => panic!("{node} refuses {sequence} of producer {id}: {error}"),
         }
-    }
-
-    /// Returns whether a broker remembers fewer batches of a producer than may be in flight, because it started from a
-    /// snapshot.
-    fn has_forgotten(&self, node: NodeId, id: ProducerId) -> bool {
-        let known = self.partition(node).unwrap().producers().into_iter().find(|(known, _)| *known == id);
-        (self.nodes[&node].has_snapshot || self.rolls())
-            && known.is_some_and(|(_, entry)| entry.batches.len() < IN_FLIGHT)
     }
 
     /// Delivers an acknowledged batch once more, late. No client waits for the response.
@@ -220,7 +189,7 @@ impl World {
                 match way.partition.replicated(way.append) {
                     None => true,
                     Some(Ok(())) => {
-                        done.push((way.offset, value(id, sent.sequence)));
+                        done.push((way.offset, sent.sequence));
                         false
                     }
                     Some(Err(_)) => {
@@ -232,14 +201,16 @@ impl World {
             if refused {
                 producer.give_up();
             }
-            done.into_iter().for_each(|(offset, value)| self.acknowledge(offset, value));
+            done.into_iter().for_each(|(offset, batch)| self.acknowledge(offset, id, batch));
         }
     }
 
-    fn acknowledge(&mut self, offset: Offset, value: String) {
-        self.trace(|| format!("{value} at {offset} is acknowledged"));
-        let known = self.acknowledged.insert(offset, value.clone());
-        assert_eq!(known, None, "{value} has the offset of another that was acknowledged");
+    fn acknowledge(&mut self, first: Offset, id: ProducerId, batch: i32) {
+        for (offset, value) in (first..).zip(values(id, batch)) {
+            self.trace(|| format!("{value} at {offset} is acknowledged"));
+            let known = self.acknowledged.insert(offset, value.clone());
+            assert_eq!(known, None, "{value} has the offset of another that was acknowledged");
+        }
     }
 
     /// Stops waiting for responses of a broker that is gone.

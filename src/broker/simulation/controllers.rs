@@ -11,12 +11,13 @@
 //! builds its image from a snapshot and the log after it, and this must equal every other image.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::brokers::Message;
 use super::{TOPIC, World};
 use crate::common::ids::{NodeId, TopicPartition};
 use crate::metadata::image::PartitionImage;
-use crate::metadata::plan::{self, AlterIsr};
+use crate::metadata::plan::{self, AlterIsr, LogEnds};
 use crate::metadata::{Image, MetadataRecord};
 use crate::protocol::ErrorCode;
 use crate::replica::{IsrRequest, IsrState};
@@ -30,6 +31,10 @@ pub(super) struct Controllers {
     /// The term of the active controller, or of the last one.
     term: u32,
     crashed: bool,
+    /// The time of the controllers.
+    pub(super) now: Duration,
+    /// What the brokers have reported to the active controller.
+    pub(super) log_ends: LogEnds,
     under_way: Option<Decision>,
     /// The image as records, and how much of the log it includes.
     snapshot: (usize, Vec<MetadataRecord>),
@@ -143,7 +148,7 @@ impl World {
         self.seen.moved += usize::from(is_elsewhere);
         if leader >= 0 && before.leader != leader {
             self.seen.eligible_led += usize::from(before.eligible.contains(&leader));
-            self.seen.last_led += usize::from(before.last_known_eligible.contains(&leader) && now.recovering);
+            self.seen.longest_led += usize::from(before.needs_recovery());
         }
         if leader >= 0 {
             let known = *self.led.entry(epoch).or_insert(leader);
@@ -185,6 +190,7 @@ impl World {
         assert!(rebuilt == *image, "a snapshot and the log after it rebuild another image");
         self.controllers.image = rebuilt;
         self.controllers.crashed = false;
+        self.controllers.log_ends = LogEnds::default();
         self.controllers.term += 1;
         let term = self.controllers.term;
         self.trace(|| format!("a controller is active in term {term}"));

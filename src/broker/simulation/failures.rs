@@ -1,4 +1,4 @@
-//! The failures of the simulation: killed and stopped brokers, full disks, clock jumps, lost messages.
+//! The failures of the simulation: killed and stopped brokers, full and lost disks, clock jumps, lost messages.
 
 use std::fmt::Display;
 use std::io;
@@ -12,7 +12,7 @@ use super::{NODES, TOPIC, World};
 use crate::common::ids::{NodeId, TopicPartition};
 use crate::log::dir::CLEAN_SHUTDOWN;
 use crate::log::fs::FileSystem;
-use crate::log::fs::memory::{Fault, choices};
+use crate::log::fs::memory::{Fault, MemoryFs, choices};
 use crate::protocol::ErrorCode;
 
 impl World {
@@ -44,6 +44,43 @@ impl World {
         let seed = self.one_of(1 << 30) as u64;
         let node = self.nodes.get_mut(&id).unwrap();
         node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
+    }
+
+    /// Kills a broker and gives it an empty disk. Its log dir mostly gets a new id. The broker counts as fallen.
+    pub(super) fn lose_disk(&mut self, id: NodeId) {
+        self.kill(id, false);
+        self.lose_power(id, self.nodes[&id].fs.operations());
+        self.seen.lost_disks += 1;
+        let is_new = self.chance(70);
+        let node = self.nodes.get_mut(&id).unwrap();
+        (node.fs, node.stopped, node.full) = (Arc::new(MemoryFs::new()), None, false);
+        node.formatted += u8::from(is_new);
+        self.trace(|| format!("{id} has lost its disk, new id {is_new}"));
+    }
+
+    /// Ends all brokers at once, and the active controller: they are stopped or killed. If the records would survive
+    /// it, one of them may also lose its disk, or what it had not synced.
+    pub(super) fn end_all(&mut self) {
+        if !self.damaged.is_empty() {
+            return;
+        }
+        let (how, victim) = (self.one_of(4), NODES[self.one_of(NODES.len())]);
+        let loses = how >= 2 && self.may_lose_one_of_all();
+        self.seen.ended_all += 1;
+        self.trace(|| format!("all brokers end, in way {how}"));
+        for id in NODES {
+            match how {
+                0 if self.damaged.is_empty() => self.stop(id),
+                0 => {}
+                _ => self.kill(id, false),
+            }
+        }
+        match how {
+            2 if loses => self.lose_disk(victim),
+            3 if loses => self.lose_power(victim, self.nodes[&victim].fs.operations()),
+            _ => {}
+        }
+        self.crash_controller();
     }
 
     /// Asks a broker for a controlled shutdown, or stops it without one.
@@ -78,7 +115,6 @@ impl World {
         drop(up);
         self.forget(id);
         let node = self.nodes.get_mut(&id).unwrap();
-        node.has_snapshot = true;
         let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
         node.stopped = closed.is_ok().then_some(epoch).filter(|_| is_marked);
         let (stopped, to) = (node.stopped, node.fs.operations());
@@ -159,6 +195,7 @@ impl World {
 
     /// Advances all clocks by a second, and corrects all wall clocks.
     pub(super) fn pass(&mut self) {
+        self.controllers.now += Duration::from_secs(1);
         for node in self.nodes.values_mut() {
             node.clock.advance(Duration::from_secs(1));
             node.wrong = 0;

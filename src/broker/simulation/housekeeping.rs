@@ -1,13 +1,13 @@
 //! The maintenance of a broker's logs: syncing, checkpoints, deletion of records, and deletion of old segments.
 //!
-//! Records are deleted as by DeleteRecords: by a broker that considers itself the leader, up to a high watermark that
+//! Records are deleted as by DeleteRecords: by a broker that considers itself the leader, up to any offset that
 //! readers have seen. Deleting a producer's last records also removes its sequence from later replicas, and Kafka
 //! guarantees nothing about duplicates then. The simulation therefore keeps the last batches of each producer that may
 //! be sent again. A retention of days keeps far more.
 
 use std::collections::BTreeMap;
 
-use super::clients::{IN_FLIGHT, parse_value};
+use super::clients::{IN_FLIGHT, batch_len, parse_value};
 use super::{NODES, World, Wrong};
 use crate::common::ids::{NodeId, Offset, ProducerId, Timestamp};
 use crate::log::LogConfig;
@@ -21,11 +21,6 @@ impl World {
         let segment_bytes = SEGMENTS[choose(SEGMENTS.len())];
         let index_interval_bytes = if segment_bytes > 1_000 { 1_000 } else { 100 };
         LogConfig { delete: true, segment_bytes, index_interval_bytes, ..LogConfig::default() }
-    }
-
-    /// Returns whether a log may have more than one segment.
-    pub(super) fn rolls(&self) -> bool {
-        self.log.segment_bytes < SEGMENTS[0]
     }
 
     /// Runs one of the broker's periodic jobs.
@@ -84,7 +79,8 @@ impl World {
         let producers = self.producers.iter().filter(|producer| producer.id >= 0);
         let mut counts: BTreeMap<ProducerId, usize> = producers.map(|producer| (producer.id, 0)).collect();
         for (offset, value) in self.acknowledged.iter().rev() {
-            if let Some(count) = counts.get_mut(&parse_value(value).0) {
+            let (producer, sequence) = parse_value(value);
+            if let Some(count) = counts.get_mut(&producer).filter(|_| sequence % batch_len(producer) == 0) {
                 *count += 1;
             }
             if counts.values().all(|count| *count > 2 * IN_FLIGHT) {

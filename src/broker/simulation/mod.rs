@@ -33,6 +33,8 @@
 //! | a broker is killed | what it wrote is still there when it starts again |
 //! | it loses power | what it had not synced is lost or torn ([`World::may_fall`] decides when this may happen) |
 //! | it is stopped | with or without a controlled shutdown. Power may be lost during the stop, or after it, which loses nothing |
+//! | it loses its disk | and starts with an empty one |
+//! | all brokers end at once | stopped or killed, and one may lose power or its disk |
 //! | its disk is full | from the middle of some write on. The broker stops, and has free space when it starts again |
 //! | it is slow | it performs a tenth of its work, and is removed from the ISR for it |
 //! | its clock jumps | forward by seconds, or the wall clock by hours and back |
@@ -58,6 +60,7 @@ mod failures;
 mod housekeeping;
 mod moves;
 mod promise;
+mod runs;
 mod shares;
 mod tiers;
 mod transactions;
@@ -74,7 +77,7 @@ use crate::common::ids::{NodeId, Offset, Timestamp};
 use crate::log::LogConfig;
 use crate::log::fs::memory::choices;
 use crate::metadata::Image;
-use crate::metadata::plan::{self, CreateTopic, Election};
+use crate::metadata::plan::{self, CreateTopic, Election, LogEnds};
 
 const NOW: Timestamp = 1_700_000_000_000;
 const TOPIC: &str = "flights";
@@ -134,6 +137,12 @@ enum Wrong {
     MovesTooSoon,
     /// Coordinators are loaded only up to the high watermark.
     LoadsWhatIsShown,
+    /// A restarted broker knows only the last batch of each producer.
+    ForgetsBatchesInFlight,
+    /// If no replica is known to have all records, the last leader leads again, even with an empty disk.
+    ElectsTheLastLeader,
+    /// A follower refuses a batch that begins before its log's end, although its log is empty.
+    RefusesAnEarlierBatch,
 }
 
 /// Counts of events that could have lost records.
@@ -142,15 +151,17 @@ struct Seen {
     acknowledged: usize,
     committed: usize,
     lost_power: usize,
+    lost_disks: usize,
+    ended_all: usize,
     stopped: usize,
     deleted: usize,
     /// How often the partition got other replicas, and how often a reassignment was cancelled.
     moved: usize,
     cancelled: usize,
-    /// How often an eligible replica outside the ISR became the leader, and how often the last leader did because no
+    /// How often an eligible replica outside the ISR became the leader, and how often the longest log did because no
     /// replica was eligible.
     eligible_led: usize,
-    last_led: usize,
+    longest_led: usize,
 }
 
 impl std::ops::AddAssign for Seen {
@@ -158,12 +169,14 @@ impl std::ops::AddAssign for Seen {
         self.acknowledged += more.acknowledged;
         self.committed += more.committed;
         self.lost_power += more.lost_power;
+        self.lost_disks += more.lost_disks;
+        self.ended_all += more.ended_all;
         self.stopped += more.stopped;
         self.deleted += more.deleted;
         self.moved += more.moved;
         self.cancelled += more.cancelled;
         self.eligible_led += more.eligible_led;
-        self.last_led += more.last_led;
+        self.longest_led += more.longest_led;
     }
 }
 
@@ -258,8 +271,9 @@ impl World {
         let calm = calm || !self.keeps_eligible && !self.damaged.is_empty();
         let id = NODES[self.one_of(NODES.len())];
         self.nodes[&id].clock.advance(TURN);
+        self.controllers.now += TURN / 4;
         // Calm steps use only the first of these events.
-        let dice = if calm { self.one_of(975) } else { self.one_of(1_013) };
+        let dice = if calm { self.one_of(975) } else { self.one_of(1_016) };
         match dice {
             0..=169 => self.produce(),
             170..=189 => self.commit_offset(),
@@ -300,6 +314,8 @@ impl World {
             }
             1_002..=1_009 => self.cut.clear(),
             1_010..=1_011 => self.lose_messages(),
+            1_012 if self.may_fall(id, true) => self.lose_disk(id),
+            1_013 => self.end_all(),
             _ => {}
         }
         self.ask_controller(id);
@@ -311,7 +327,7 @@ impl World {
 
     /// Elects the preferred leader if it is in sync.
     fn prefer_leader(&mut self) {
-        let preferred = |image: &Image| plan::elect_leader(image, TOPIC, 0, Election::Preferred);
+        let preferred = |image: &Image| plan::elect_leader(image, TOPIC, 0, Election::Preferred, &LogEnds::default());
         self.decide(None, |image| preferred(image).map_err(|refusal| refusal.code));
     }
 
@@ -361,103 +377,7 @@ impl World {
     }
 }
 
-/// Runs a seed, and returns what happened in it.
-fn run(seed: u64, wrong: Wrong, aloud: bool) -> Seen {
-    let mut world = World::new(seed, wrong);
-    if aloud {
-        world.story.reserve(STEPS);
-    }
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        let mut calm = true;
-        for step in 0..STEPS {
-            if step % WEATHER == 0 {
-                calm = world.turn();
-            }
-            world.live(calm);
-            if step % 20 == 0 {
-                world.check_logs();
-            }
-        }
-        world.heal();
-        world.check_logs();
-        Seen { acknowledged: world.acknowledged.len(), ..world.seen }
-    }));
-    if aloud {
-        world.story.iter().for_each(|line| println!("{line}"));
-    }
-    match lived {
-        Ok(seen) => seen,
-        Err(panic) => {
-            if wrong == Wrong::Nothing {
-                println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
-            }
-            std::panic::resume_unwind(panic);
-        }
-    }
-}
-
+/// Returns the number in an environment variable.
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
-}
-
-#[test]
-fn simulation() {
-    if let Some(seed) = number("STRANDLINE_SEED") {
-        println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
-        return;
-    }
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
-    let seeds = number("STRANDLINE_SEEDS").unwrap_or(200);
-    let mut seen = Seen::default();
-    (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
-    println!("{seeds} seeds from {first} on: {seen:?}");
-    // If no records are acknowledged, none can be lost, and the test would prove nothing.
-    let fewest = usize::try_from(seeds).unwrap() * 30;
-    assert!(seen.acknowledged >= fewest, "fewer than {fewest} records were acknowledged in {seeds} seeds: {seen:?}");
-    if seeds >= 200 {
-        let Seen { committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, last_led, .. } = seen;
-        let each = [committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, last_led];
-        assert!(
-            each.into_iter().all(|times| times >= 10),
-            "something hardly ever comes about in {seeds} seeds: {seen:?}"
-        );
-    }
-}
-
-/// Checks that some seed loses acknowledged records if a rule is broken.
-fn some_seed_notices(wrong: Wrong) {
-    let lost = (0..500).find_map(|seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err());
-    let message = lost.and_then(|panic| panic.downcast_ref::<String>().cloned());
-    let message = message.unwrap_or_else(|| panic!("no seed notices that somebody {wrong:?}"));
-    assert!(message.contains("lacks"), "{wrong:?} is noticed for another reason: {message}");
-}
-
-#[test]
-fn an_unreported_unclean_stop_loses_acknowledged_records() {
-    some_seed_notices(Wrong::HidesItsFall);
-}
-
-#[test]
-fn records_acknowledged_by_the_leader_alone_are_lost() {
-    some_seed_notices(Wrong::AcknowledgesAlone);
-}
-
-#[test]
-fn a_follower_that_starts_at_the_leaders_end_lacks_acknowledged_records() {
-    some_seed_notices(Wrong::BeginsAtTheEnd);
-}
-
-#[test]
-fn records_wrongly_counted_as_synced_are_lost() {
-    some_seed_notices(Wrong::TrustsWhatIsNotSynced);
-}
-
-#[test]
-fn a_replica_wrongly_counted_in_sync_lacks_acknowledged_records() {
-    some_seed_notices(Wrong::MovesTooSoon);
-}
-
-#[test]
-fn loading_only_up_to_the_high_watermark_misses_commits() {
-    some_seed_notices(Wrong::LoadsWhatIsShown);
 }

@@ -15,19 +15,22 @@
 //! |---|---|
 //! | `min.insync.replicas` or more | fewer than `min.insync.replicas` of them have fallen |
 //! | fewer | at least one of them or of the eligible replicas never fell |
-//! | none, and none is eligible | no power is lost: the last leader leads again (`recovering`), with the records that it has |
+//! | none, and none is eligible | one replica that was in sync has kept its records: the longest log leads (`recovering`). If the last leader has lost power but kept its disk, that replica must be back within the controller's patience |
 //!
 //! The first row holds for this reason: all but `min.insync.replicas` replicas may leave the ISR without becoming
 //! eligible, while the controller still counts fallen brokers as in sync. So any set of `min.insync.replicas` members
 //! must contain one that never fell. Nothing else matters: brokers may be killed, disconnected and slow while another
 //! has no power, and may lose power one after another. A clean stop is not a fall. If no broker lost power, all may be
-//! killed, because their disks have all records. Kafka guarantees no more than that, and neither does the model.
+//! killed, because their disks have all records. Kafka guarantees no more than that. Here one of them may also lose its
+//! disk then.
 //!
 //! **A reassignment** that completes leaves all of its replicas in sync. They are never fewer here than
 //! `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment removes the new replicas from the
 //! ISR at once. The remaining members may be fewer than `min.insync.replicas`, and all of them may have fallen without
 //! the controller's knowledge, so the simulation does not cancel one then. Without eligible leader replicas, no
 //! reassignment begins while a broker that lost power is not known to be out of sync.
+
+use std::time::Duration;
 
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 use crate::common::ids::NodeId;
@@ -44,6 +47,20 @@ impl World {
             return true;
         }
         self.controllers.images(&self.messages, &[]).iter().all(|image| self.holds(image, Some(id)))
+    }
+
+    /// Returns whether all brokers may be killed while one of them loses records.
+    pub(super) fn may_lose_one_of_all(&self) -> bool {
+        let min = usize::try_from(MIN_IN_SYNC).unwrap();
+        let images = self.controllers.images(&self.messages, &[]);
+        self.keeps_eligible && images.iter().all(|image| image.partition(TOPIC, 0).unwrap().isr.len() >= min)
+    }
+
+    /// Returns how long the last leader waits for other replicas: for ever if it may have lost power.
+    pub(super) fn patience(&self) -> Duration {
+        let last = &self.controllers.image.partition(TOPIC, 0).map(|it| it.last_known_eligible.clone());
+        let has_fallen = last.iter().flatten().any(|id| self.damaged.contains_key(id));
+        Duration::from_secs(if has_fallen { u32::MAX.into() } else { 2 })
     }
 
     /// Returns whether these records may be committed without losing acknowledged records.

@@ -214,6 +214,16 @@ impl Simulation {
         self.requests.clear();
     }
 
+    /// Stops the whole cluster: the coordinator ends first, and then the leader releases the records of its members. It
+    /// cannot store that, and ends after the first failed write.
+    fn shut_down(&mut self) {
+        self.trace("the cluster shuts down".to_owned());
+        self.coordinator = None;
+        self.broker.kill();
+        (0..MEMBERS.len()).for_each(|member| self.disconnect(member));
+        self.resign();
+    }
+
     fn follow(&mut self, step: ShareStep) {
         for (token, reply) in step.replies {
             let Some(Request { offsets, decision, .. }) = self.requests.remove(&token) else { continue };
@@ -390,7 +400,8 @@ impl Simulation {
                 self.broker.kill();
             }
             2..4 => self.resign(),
-            4..14 => self.coordinate(),
+            4 => self.shut_down(),
+            5..14 => self.coordinate(),
             14..24 => self.elect(),
             24..26 => self.pass(LOCK_MS / 3),
             26..28 => self.disconnect(member),
@@ -472,7 +483,7 @@ fn run(seed: u64, answers_early: bool) -> usize {
 #[test]
 fn each_record_is_processed_whatever_is_killed() {
     let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
-    let seeds = number("STRANDLINE_SEEDS").unwrap_or(60);
+    let seeds = crate::common::soak::seeds("STRANDLINE_SEEDS", 60);
     let accepted: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(accepted as u64 >= seeds * 50, "only {accepted} records were accepted in {seeds} seeds");
 }

@@ -370,7 +370,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
 #[test]
 fn no_acknowledged_record_is_lost_between_the_disks_and_the_store() {
     let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
-    let seeds = number("STRANDLINE_SEEDS").unwrap_or(25);
+    let seeds = crate::common::soak::seeds("STRANDLINE_SEEDS", 25);
     let copied: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(copied as u64 >= seeds * 20, "only {copied} segments were copied in {seeds} seeds");
 }

@@ -391,7 +391,7 @@ fn applications_get_what_their_client_promises() {
         return;
     }
     let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
-    let seeds = number("STRANDLINE_SEEDS").unwrap_or(6);
+    let seeds = crate::common::soak::seeds("STRANDLINE_SEEDS", 6);
     let mut seen = Seen::default();
     (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
     println!("{seeds} seeds from {first} on: {seen:?}");

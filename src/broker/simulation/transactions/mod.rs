@@ -190,7 +190,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
 #[test]
 fn transactions_are_whole_or_absent_whatever_is_killed() {
     let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
-    let seeds = number("STRANDLINE_SEEDS").unwrap_or(100);
+    let seeds = crate::common::soak::seeds("STRANDLINE_SEEDS", 100);
     let committed: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(committed as u64 >= seeds * 10, "only {committed} transactions were committed in {seeds} seeds");
 }

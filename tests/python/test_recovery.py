@@ -1,0 +1,214 @@
+"""Three brokers keep their records and go on: after restarts, lost and slow disks, and links that fail one way."""
+
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import confluent_kafka
+import pytest
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from kafka import KafkaAdminClient, TopicPartition
+
+import strandline as sl
+from support import wire
+from support.waiting import until
+
+SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
+NOT_ENOUGH_REPLICAS = 19
+SLOW_SYNCS = """
+#include <sys/syscall.h>
+#include <unistd.h>
+static int slowly(long call, int file) { if (access(SWITCH, F_OK) == 0) usleep(200000); return syscall(call, file); }
+int fsync(int file) { return slowly(SYS_fsync, file); }
+int fdatasync(int file) { return slowly(SYS_fdatasync, file); }
+"""
+
+
+@contextmanager
+def processes(folder: Path, **config: object) -> Iterator[sl.Cluster]:
+    """Run three broker processes with the replicated topic `orders`."""
+    with sl.Cluster(folder, brokers=3, isolation="process", config={**SHORT, **config}) as cluster:
+        cluster.create_topic("orders", replication_factor=3, min_insync_replicas=2)
+        cluster.wait_healthy()
+        yield cluster
+
+
+def at_once(action: Callable[[sl.Broker], None], brokers: Iterable[sl.Broker]) -> None:
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(action, brokers))
+
+
+def numbers(cluster: sl.Cluster, topic: str = "orders") -> list[int]:
+    return [int(message.value) for message in cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True)]
+
+
+def active_controller(cluster: sl.Cluster) -> int:
+    lines = "\n".join(line for broker in cluster.brokers for line in broker.log)
+    elected = re.findall(r"this node is the active controller node=(\d+) epoch=(\d+)", lines)
+    return int(max(elected, key=lambda found: int(found[1]))[0])
+
+
+def test_batches_in_flight_are_written_once_after_a_clean_restart(tmp_path: Path) -> None:
+    results: list[object] = []
+    with processes(tmp_path, **{"broker.session.timeout.ms": 9000}) as cluster:
+        leader = cluster.wait_leader("orders")
+        follower = cluster.brokers[(leader + 1) % 3]
+        settings = {"enable.idempotence": True, "linger.ms": 0, "reconnect.backoff.max.ms": 300, "log_level": 0}
+        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers, **settings})
+        producer.produce("orders", b"0")
+        producer.flush(30)
+        follower.pause()
+        segment = tmp_path / f"broker-{leader}" / "orders-0" / f"{0:020}.log"
+        size = segment.stat().st_size
+        for number in (1, 2, 3):
+            producer.produce("orders", b"%d" % number, on_delivery=lambda error, _: results.append(error))
+            until("the leader has the batch", lambda count=number + 1: segment.stat().st_size >= count * size)
+        at_once(sl.Broker.stop, [broker for broker in cluster.brokers if broker.id != follower.id])
+        follower.kill()
+        at_once(sl.Broker.start, cluster.brokers)
+        producer.flush(60)
+        assert results == [None] * 3
+        assert numbers(cluster) == [0, 1, 2, 3]
+
+
+def test_batches_after_a_refused_one_are_not_appended_before_it() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("orders", replication_factor=3, min_insync_replicas=3)
+        cluster.wait_healthy()
+        leader = cluster.wait_leader("orders")
+        follower = cluster.brokers[(leader + 1) % 3]
+        with wire.Connection(cluster.bootstrap_servers.split(",")[leader]) as connection:
+
+            def send(sequence: int) -> int:
+                records = [wire.record(0, None, b"%d" % sequence)]
+                batch = wire.batch(records, producer_id=7, producer_epoch=0, sequence=sequence)
+                connection.send(wire.request(wire.PRODUCE, 7, wire.produce("orders", batch)))
+                return wire.produced(connection.read(30))[0][1]
+
+            follower.stop()
+            assert send(0) == NOT_ENOUGH_REPLICAS
+            follower.start()
+            cluster.wait_healthy()
+            assert [send(sequence) for sequence in (1, 2, 0, 1, 2)] == [NOT_ENOUGH_REPLICAS] * 2 + [0] * 3
+        assert numbers(cluster) == [0, 1, 2]
+
+
+def test_no_lost_disk_or_log_takes_the_records_of_the_other_replicas(tmp_path: Path) -> None:
+    def lose_the_disk(folder: Path) -> None:
+        shutil.rmtree(folder)
+
+    def lose_the_log(folder: Path) -> None:
+        shutil.rmtree(folder / "orders-0")
+
+    def lose_the_tail(folder: Path) -> None:
+        (folder / "orders-0" / f"{0:020}.log").write_bytes(b"")
+
+    rounds = [(sl.Broker.kill, lose_the_tail), (sl.Broker.stop, lose_the_log), (sl.Broker.kill, lose_the_disk)]
+    with processes(tmp_path) as cluster:
+        for count, (end, lose) in enumerate(rounds, 1):
+            with cluster.producer(acks="all") as producer:
+                producer.send("orders", str(count))
+            # The broker that registers last would lead.
+            victim = cluster.brokers[cluster.wait_leader("orders")]
+            at_once(end, cluster.brokers)
+            lose(tmp_path / f"broker-{victim.id}")
+            at_once(sl.Broker.start, [broker for broker in cluster.brokers if broker.id != victim.id])
+            victim.start()
+            cluster.wait_healthy()
+            assert numbers(cluster) == list(range(1, count + 1)), lose.__name__
+            assert not [line for broker in cluster.brokers for line in broker.log if "below the high" in line]
+
+
+def test_replicas_catch_up_if_the_log_starts_inside_a_batch() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("orders", replication_factor=2)
+        [partition] = cluster.admin().describe_topics(["orders"])[0].partitions
+        [follower] = [cluster.brokers[node] for node in partition.replicas if node != partition.leader]
+        [spare] = {0, 1, 2} - set(partition.replicas)
+        follower.stop()
+        with cluster.producer(linger_ms=60_000) as producer:
+            for number in range(100):
+                producer.send("orders", str(number))
+        cluster.admin().delete_records({("orders", 0): 50})
+        follower.start()
+        cluster.wait_in_sync("orders")
+        admin = KafkaAdminClient(bootstrap_servers=cluster.bootstrap_servers)
+        admin.alter_partition_reassignments({TopicPartition("orders", 0): [spare]})
+        admin.close()
+        cluster.wait_leader("orders", not_in=set(partition.replicas))
+        assert numbers(cluster) == list(range(50, 100))
+
+
+def test_the_last_broker_stops_although_it_cannot_store_the_state_of_a_queue(tmp_path: Path) -> None:
+    with processes(tmp_path) as cluster:
+        with cluster.producer() as producer:
+            producer.send("orders", "1")
+        queue = cluster.queue("orders", group_id="workers")
+        assert queue.next(30) is not None
+        last = cluster.brokers[cluster.wait_leader("orders")]
+        # The last stop releases the job, which must be stored with two replicas.
+        for broker in [*(broker for broker in cluster.brokers if broker.id != last.id), last]:
+            broker.stop()
+        assert last.exit_code == 0
+        assert sum("could not store the state" in line for line in last.log) < 10
+        assert not [line for line in last.log if "giving up waiting" in line]
+        queue.close()
+
+
+def test_the_cluster_goes_on_if_nothing_reaches_its_controller(tmp_path: Path) -> None:
+    with processes(tmp_path) as cluster:
+        deaf = active_controller(cluster)
+        for other in {0, 1, 2} - {deaf}:
+            cluster.network.block(other, deaf)
+        with cluster.producer(acks="all", request_timeout_ms=2000, metadata_max_age_ms=1000) as producer:
+            assert producer.send("orders", "1").result(40).offset == 0
+            assert active_controller(cluster) != deaf
+            cluster.network.heal()
+
+
+@pytest.mark.skipif(shutil.which("cc") is None, reason="the slow disk needs a C compiler")
+def test_a_controller_is_replaced_although_each_sync_takes_200_ms(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    switch, library = tmp_path / "slow", tmp_path / "slow.so"
+    command = ["cc", "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-x", "c", "-", "-o", str(library)]
+    subprocess.run(command, input=SLOW_SYNCS, text=True, check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    with processes(tmp_path / "data") as cluster:
+        cluster.create_topic("three", partitions=3, replication_factor=3)
+        cluster.wait_healthy()
+        victim = active_controller(cluster)
+        switch.touch()
+        cluster.brokers[victim].kill()
+        assert victim not in [cluster.wait_leader("three", index, not_in={victim}, timeout=20) for index in range(3)]
+        switch.unlink()
+
+
+def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: sl.Cluster) -> None:
+    values = [b"%d" % number * 10_000 for number in range(10)]
+    values[4] = b"x" * 2_000_000
+    config = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": 25_000}
+    cluster.admin().create_topic("dlq.sized-jobs", config=config)
+    group = {"errors.deadletterqueue.topic.name": "dlq.sized-jobs", "errors.deadletterqueue.copy.record.enable": "true"}
+    entries = [ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET) for key, value in group.items()]
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+    [change] = admin.incremental_alter_configs(
+        [ConfigResource("group", "sized-jobs", incremental_configs=entries)]
+    ).values()
+    change.result()
+    # All jobs are in one batch.
+    sizes = {"max_request_size": 4_000_000, "batch_size": 3_000_000, "linger_ms": 60_000}
+    with cluster.producer(compression_type="gzip", **sizes) as producer:
+        for value in values:
+            producer.send("sized-jobs", value)
+    with cluster.queue("sized-jobs", group_id="sized-jobs") as queue:
+        for job in [queue.next(timeout=30) for _ in values]:
+            job.reject()
+    letters: list[sl.Message] = []
+    with cluster.consumer("dlq.sized-jobs", auto_offset_reset="earliest") as consumer:
+        until("all dead letters are there", lambda: letters.extend(consumer.poll(timeout=1)) or len(letters) == 10)
+    assert sorted(letter.value or b"" for letter in letters) == [b"", *values[:4], *values[5:]]
