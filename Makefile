@@ -40,7 +40,7 @@ JOBS ?= 3
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/python -m pytest --durations 20 tests/python tests/peers
 SIDE_BY_SIDE = $(PYTEST) -m 'not alone' --numprocesses $(JOBS) --dist loadfile
 
-.PHONY: help demo test test-rust test-python verify verify-here verify-macos fix bench bench-micro wheels macos peers engines kcat franz-go chromium fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-python soak verify verify-here verify-macos fix bench bench-micro wheels macos peers engines kcat franz-go chromium fuzz corpus notebooks pictures clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -62,6 +62,27 @@ test-rust: ## run the tests of the Rust code
 test-python: $(DEMO) peers engines chromium ## run the tests of the Python package, and the comparison with Apache Kafka
 	$(SIDE_BY_SIDE)
 	$(PYTEST) -m alone
+
+# The commit of the last release, and how many times as many seeds and cases run as in `make test`.
+RELEASE := 3e5a7ba
+RELEASED := $(CARGO_TARGET_DIR)/release-$(RELEASE)
+TIMES ?= 5
+
+# The churn leaves most of the cores idle, so it runs beside the rest.
+soak: export STRANDLINE_SOAK = 1
+soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
+soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
+soak: $(DEMO) peers engines $(RELEASED)/.complete ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
+	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
+	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
+	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust; \
+	wait $$churn
+
+$(RELEASED)/.complete:
+	mkdir -p $(RELEASED)
+	git archive $(RELEASE) | tar -x -m -C $(RELEASED)
+	cd $(RELEASED) && CARGO_TARGET_DIR=target cargo build --locked $(ALL) --bin strandline
+	touch $@
 
 # A compiler uses one core at times, so two jobs at once take less time than one after the other. Cargo gets
 # no MAKEFLAGS, because it warns of a jobserver that it cannot reach.

@@ -150,13 +150,17 @@ class Ours(Node):
 
     kind = "strandline"
 
+    def program(self) -> str:
+        """Return the program that it runs next."""
+        return str(strandline_binary())
+
     def format_command(self) -> list[str]:
         """Return the command that formats its data dir."""
-        return [str(strandline_binary()), "format", "--cluster-id", CLUSTER_ID, str(self.config)]
+        return [self.program(), "format", "--cluster-id", CLUSTER_ID, str(self.config)]
 
     def spawn(self) -> None:
         """Start its process, without waiting until it is ready."""
-        command = [*self.place.enter, str(strandline_binary()), "serve", str(self.config)]
+        command = [*self.place.enter, self.program(), "serve", str(self.config)]
         with self.log.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors)
 

@@ -1,0 +1,76 @@
+"""Topics, groups, producers and transactional ids come and go: the memory and the open files of the brokers level off.
+
+`STRANDLINE_CHURN_MINUTES` (30) is the duration.
+"""
+
+import os
+import statistics
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+
+SECONDS = 60 * float(os.environ.get("STRANDLINE_CHURN_MINUTES", "30"))
+# The most rounds in a second, so that the growth for each round is comparable between machines.
+RATE = 4
+# How much a broker may grow for each round in the last third: less than the name of its topic would take.
+BYTES_PER_ROUND = 256
+# What is left behind expires within seconds.
+SETTINGS = {
+    "producer.id.expiration.ms": 10_000,
+    "transactional.id.expiration.ms": 10_000,
+    "transaction.remove.expired.transaction.cleanup.interval.ms": 5_000,
+    "log.retention.check.interval.ms": 5_000,
+    "log.segment.delete.delay.ms": 1_000,
+    "log.cleaner.backoff.ms": 5_000,
+    "log.cleaner.delete.retention.ms": 10_000,
+    "log.roll.ms": 30_000,
+    "offsets.topic.num.partitions": 3,
+    "transaction.state.log.num.partitions": 3,
+    "metadata.log.max.record.bytes.between.snapshots": 100_000,
+}
+
+pytestmark = pytest.mark.timeout(SECONDS + 300)
+
+
+def usage(pid: int) -> tuple[int, int]:
+    """Return the memory of a process without mapped files, in bytes, and how many files it has open."""
+    status = dict(line.split(":") for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    return int(status["RssAnon"].split()[0]) * 1024, len(list(Path(f"/proc/{pid}/fd").iterdir()))
+
+
+def one_round(cluster: sl.Cluster, name: str) -> None:
+    cluster.create_topic(name, replication_factor=3)
+    with cluster.producer() as producer:
+        producer.send("lasting", name)
+    with cluster.producer(transactional_id=name) as producer, producer.transaction():
+        producer.send(name, name)
+    with cluster.consumer(name, group_id=name, auto_offset_reset="earliest") as consumer:
+        assert next(iter(consumer)).value == name.encode()
+    admin = cluster.admin()
+    admin.delete_groups([name])
+    admin.delete_topic(name)
+
+
+def test_memory_and_open_files_level_off(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path, brokers=3, isolation="process", config=SETTINGS) as cluster:
+        cluster.create_topic("lasting", replication_factor=3, retention_ms=30_000)
+        samples: list[list[tuple[int, int]]] = []
+        begun, pause = time.monotonic(), threading.Event()
+        while (passed := time.monotonic() - begun) < SECONDS:
+            pause.wait(len(samples) / RATE - passed)
+            one_round(cluster, f"round-{len(samples)}")
+            samples.append([usage(broker.pid) for broker in cluster.brokers])
+    third = len(samples) // 3
+    assert third >= 100, f"only {len(samples)} rounds"
+    for broker, series in enumerate(zip(*samples, strict=True)):
+        thirds = [series[index * third : (index + 1) * third] for index in range(3)]
+        memory, files = ([statistics.median(sample[kind] for sample in part) for part in thirds] for kind in (0, 1))
+        print(
+            f"{len(samples)} rounds, broker {broker}: MiB {[round(size / 2**20, 1) for size in memory]}, files {files}"
+        )
+        assert memory[2] - memory[1] <= BYTES_PER_ROUND * third + 2**19
+        assert files[2] <= files[1] + 10

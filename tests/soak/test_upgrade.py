@@ -1,0 +1,84 @@
+"""A rolling upgrade from the last release under load, with groups, queues and transactions.
+
+`STRANDLINE_RELEASED_BIN` is the program of that release, which `make soak` builds.
+"""
+
+import os
+import random
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support import chaos
+from support.nodes import Nodes, Ours
+from support.traffic import LOAD, traffic
+from support.waiting import until
+
+pytestmark = pytest.mark.timeout(900)
+
+
+class Released(Ours):
+    """A node that runs the last release until it is upgraded."""
+
+    is_upgraded = False
+
+    def program(self) -> str:
+        """Return the program that it runs next."""
+        return super().program() if self.is_upgraded else os.environ["STRANDLINE_RELEASED_BIN"]
+
+
+@contextmanager
+def working(nodes: Nodes) -> Iterator[tuple[set[tuple[int, int]], set[tuple[int, int]]]]:
+    """Run a worker of a queue and a member of a KIP-848 group. Yield the partitions and offsets that each has seen."""
+    client, ending = sl.connect(nodes.bootstrap), threading.Event()
+    jobs: set[tuple[int, int]] = set()
+    messages: set[tuple[int, int]] = set()
+
+    def work() -> None:
+        with client.queue(LOAD, group_id="workers") as queue:
+            while not ending.is_set():
+                if (job := queue.next(0.2)) is not None:
+                    jobs.add((job.partition, job.offset))
+                    job.accept()
+
+    def consume() -> None:
+        options = {"group_id": "members", "group_protocol": "consumer", "auto_offset_reset": "earliest"}
+        with client.consumer(LOAD, **options) as consumer:
+            while not ending.is_set():
+                messages.update((message.partition, message.offset) for message in consumer.poll(timeout=0.2))
+
+    threads = [threading.Thread(target=target, daemon=True) for target in (work, consume)]
+    for thread in threads:
+        thread.start()
+    try:
+        yield jobs, messages
+    finally:
+        ending.set()
+        for thread in threads:
+            thread.join(60)
+
+
+def test_an_upgrade_node_by_node_loses_nothing_and_causes_no_client_errors(tmp_path: Path) -> None:
+    dice = random.Random(chaos.SEED)
+    with chaos.running(tmp_path, Released, {"broker.session.timeout.ms": "6000"}) as nodes:
+        chaos.create(nodes)
+        with working(nodes) as (jobs, messages):
+            with traffic(nodes, tmp_path, dice, copies=True, rate=300) as going:
+                # The first node goes back once. Each mix of releases also loses nodes, and with them its controller.
+                for number, is_upgraded in [(0, True), (0, False), (0, True), (1, True), (2, True)]:
+                    node = nodes.all[number]
+                    node.stop()
+                    node.is_upgraded = is_upgraded
+                    going.until_more(300)
+                    nodes.start(node)
+                    going.until(lambda: chaos.are_in_sync(nodes), f"all are in sync after {number} was restarted")
+                    chaos.play(nodes, going, {"kill": chaos.killed}, 1, dice, [chaos.active_controller(nodes)])
+            expected = {
+                (part, at) for (topic, part), found in going.reader.found.items() if topic == LOAD for at in found
+            }
+            until("all records were jobs and messages", lambda: jobs == expected == messages)
+        chaos.check(nodes, going)
