@@ -1,6 +1,6 @@
-//! `strandline groups`: lists, describes, resets and deletes consumer groups.
+//! `strandline groups`: lists, describes, resets and deletes groups of all kinds, and sends dead letters back.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,12 @@ use super::topics::each;
 use crate::client::admin::Admin;
 use crate::client::admin::groups::GroupDescription;
 use crate::client::admin::record_counts::OffsetRange;
+use crate::client::admin::share_groups::{GroupOffsets, Jobs};
+use crate::client::consumer::Consumer;
 use crate::client::network::Wanted;
 use crate::client::offsets::{CommittedOffset, EARLIEST, LATEST};
+use crate::client::producer::Producer;
+use crate::client::queue::redrive;
 use crate::common::ids::{Offset, Timestamp, TopicPartition};
 use crate::config::Scope;
 
@@ -41,7 +45,7 @@ pub(super) struct Groups {
 enum Action {
     /// List the groups
     List,
-    /// Show the members, committed offsets and lag of a group
+    /// Show the members, offsets and lag of a group; for a queue also its waiting, locked and given-up jobs
     Describe {
         /// The group
         group: String,
@@ -54,6 +58,14 @@ enum Action {
     },
     /// Set the offsets of a group without members; prints the plan, and applies it with --execute
     Reset(Reset),
+    /// Send the dead letters of a group back to the topics that they came from, each letter once
+    Redrive {
+        /// The group
+        group: String,
+        /// The dead-letter topic
+        #[arg(long, value_name = "TOPIC")]
+        from: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -148,12 +160,28 @@ impl Groups {
             Action::Describe { group } => self.describe(admin, group, output).await,
             Action::Delete { groups } => each(admin.delete_groups(groups).await?, |_, ()| {}),
             Action::Reset(reset) => self.reset(admin, reset, output).await,
+            Action::Redrive { group, from } => self.redrive(admin, group, from, output).await,
         }
+    }
+
+    async fn redrive(&self, admin: &Admin, group: &str, topic: &str, output: &mut Output) -> Result<(), Failure> {
+        let (doors, id) = (admin.network().doors(), redrive::progress_group(group));
+        let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
+        let mut consumer = Consumer::new(doors.clone(), &self.connect.values(Scope::Consumer, &own)?)?;
+        let producer = Producer::new(doors.clone(), &self.connect.values(Scope::Producer, &redrive::PRODUCER)?)?;
+        let redriven = redrive::redrive(admin, &mut consumer, &producer, group, topic).await?;
+        let mut table = Table::new(&["group", "topic", "sent", "skipped"]);
+        table.row([json!(group), json!(topic), json!(redriven.sent), json!(redriven.skipped)]);
+        table.write(output, self.json)
     }
 
     async fn describe(&self, admin: &Admin, id: &str, output: &mut Output) -> Result<(), Failure> {
         let group = described(admin, id).await?;
-        let committed = admin.group_offsets(id, None).await?;
+        let offsets = admin.offsets_of(&group).await?;
+        if group.is_share_group() {
+            return self.describe_share_group(admin, &group, &offsets, output).await;
+        }
+        let committed = offsets.committed;
         let mut partitions: BTreeMap<&TopicPartition, Option<usize>> =
             committed.keys().map(|partition| (partition, None)).collect();
         for (index, member) in group.members.iter().enumerate() {
@@ -201,12 +229,72 @@ impl Groups {
         table.write(output, self.json)
     }
 
+    async fn describe_share_group(
+        &self,
+        admin: &Admin,
+        group: &GroupDescription,
+        offsets: &GroupOffsets,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let assigned = group.members.iter().flat_map(|member| &member.assignment);
+        let partitions: BTreeSet<&TopicPartition> = offsets.jobs.keys().chain(assigned).collect();
+        let ends = list(admin, partitions.iter().copied(), LATEST).await?;
+        let mut table = Table::new(&[
+            "group",
+            "topic",
+            "partition",
+            "start_offset",
+            "log_end_offset",
+            "lag",
+            "waiting",
+            "locked",
+            "given_up",
+            "members",
+        ]);
+        for partition in partitions {
+            let jobs = offsets.jobs.get(partition);
+            table.row([
+                json!(group.id),
+                json!(partition.topic),
+                json!(partition.partition),
+                json!(jobs.map(|jobs| jobs.start)),
+                json!(ends.get(partition)),
+                json!(jobs.and_then(|jobs| jobs.lag)),
+                json!(jobs.and_then(Jobs::waiting)),
+                json!(jobs.and_then(|jobs| jobs.locked)),
+                json!(jobs.and_then(|jobs| jobs.given_up)),
+                json!(group.members.iter().filter(|member| member.assignment.contains(partition)).count()),
+            ]);
+        }
+        if self.json {
+            return table.write(output, true);
+        }
+        let count = counted(group.members.len() as u64, "member", "members");
+        writeln!(output, "Share group {}: {}, {count}", group.id, group.state)?;
+        table.write(output, false)?;
+        if group.members.is_empty() {
+            return Ok(());
+        }
+        let mut members = Table::new(&["member", "host", "client_id", "partitions"]);
+        for member in &group.members {
+            members.row([
+                json!(member.id),
+                json!(member.host),
+                json!(member.client_id),
+                json!(member.assignment.len()),
+            ]);
+        }
+        writeln!(output)?;
+        members.write(output, false)
+    }
+
     async fn reset(&self, admin: &Admin, reset: &Reset, output: &mut Output) -> Result<(), Failure> {
         let target = reset.target()?;
         let partitions = wanted(admin, &reset.topics).await?;
         // A group that does not exist is created by its first offsets.
         let found = admin.describe_groups(std::slice::from_ref(&reset.group)).await?.into_iter().next();
-        if let Some((_, Ok(group))) = found
+        let found = found.and_then(|(_, group)| group.ok());
+        if let Some(group) = &found
             && !group.members.is_empty()
         {
             let (id, count) = (&reset.group, group.members.len());
@@ -214,7 +302,10 @@ impl Groups {
                 "group {id} has {count} members: stop them before moving the group"
             )));
         }
-        let committed = admin.group_offsets(&reset.group, Some(&partitions)).await?;
+        let committed = match found.filter(GroupDescription::is_share_group) {
+            Some(group) => admin.offsets_of(&group).await?.committed,
+            None => admin.group_offsets(&reset.group, Some(&partitions)).await?,
+        };
         let first = list(admin, &partitions, EARLIEST).await?;
         let last = list(admin, &partitions, LATEST).await?;
         let timed = match target {

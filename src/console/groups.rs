@@ -9,7 +9,7 @@ use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
 use crate::client::admin::groups::{GroupDescription, GroupListing};
-use crate::client::offsets::CommittedOffset;
+use crate::client::admin::share_groups::{GroupOffsets, Jobs};
 use crate::common::ids::{Offset, TopicPartition};
 
 use super::Console;
@@ -18,8 +18,6 @@ use super::lag::{self, Lags};
 
 /// The number of groups that are requested at the same time.
 const AT_ONCE: usize = 8;
-
-type Committed = HashMap<TopicPartition, CommittedOffset>;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Wanted {
@@ -67,21 +65,22 @@ pub(super) async fn list(
         let described = describe(&console, &group.id).await;
         (group, described.ok())
     });
-    let groups: Vec<(GroupListing, Option<(GroupDescription, Committed)>)> =
+    let groups: Vec<(GroupListing, Option<(GroupDescription, GroupOffsets)>)> =
         stream::iter(asking).buffered(AT_ONCE).collect().await;
     let mut partitions: Vec<&TopicPartition> = Vec::new();
-    for (_, committed) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
-        partitions.extend(committed.keys());
+    for (_, offsets) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
+        partitions.extend(offsets.committed.keys());
     }
     let ends = lag::ends(&console, partitions).await;
-    let committed = groups.iter().filter_map(|(_, described)| described.as_ref()).flat_map(|(_, committed)| committed);
-    let lags = Lags::of(&console, committed, &ends).await;
+    let offsets = groups.iter().filter_map(|(_, described)| described.as_ref()).map(|(_, offsets)| offsets);
+    let lags = Lags::of(&console, offsets.collect(), &ends).await;
     let rows = groups.into_iter().map(|(group, described)| {
-        let (members, committed) = match described {
-            Some((described, committed)) => (Some(described.members.len()), Some(committed)),
+        let (members, offsets) = match described {
+            Some((described, offsets)) => (Some(described.members.len()), Some(offsets)),
             None => (None, None),
         };
-        let mut topics: Vec<String> = committed.iter().flatten().map(|(name, _)| name.topic.clone()).collect();
+        let names = offsets.iter().flat_map(|offsets| offsets.committed.keys());
+        let mut topics: Vec<String> = names.map(|name| name.topic.clone()).collect();
         topics.sort_unstable();
         topics.dedup();
         GroupRow {
@@ -90,7 +89,7 @@ pub(super) async fn list(
             kind: group.group_type,
             members,
             topics,
-            lag: committed.map(|committed| lags.total(&committed)),
+            lag: offsets.map(|offsets| lags.total(&offsets)),
         }
     });
     Ok(Json(Rows { total, rows: rows.collect() }))
@@ -108,7 +107,28 @@ pub(super) struct Group {
     /// How much older the next record is than the newest one, in milliseconds, for the partition of this page where
     /// that is the most.
     behind: Option<i64>,
+    /// The jobs of a share group, in all partitions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    jobs: Option<JobCounts>,
     partitions: Rows<LagRow>,
+}
+
+/// The jobs of a share group. A number is missing if a broker does not report it.
+#[derive(Debug, Serialize)]
+struct JobCounts {
+    waiting: Option<i64>,
+    locked: Option<i64>,
+    given_up: Option<i64>,
+}
+
+impl JobCounts {
+    fn of<'a>(jobs: impl Iterator<Item = &'a Jobs> + Clone) -> JobCounts {
+        JobCounts {
+            waiting: jobs.clone().map(Jobs::waiting).sum(),
+            locked: jobs.clone().map(|jobs| jobs.locked).sum(),
+            given_up: jobs.map(|jobs| jobs.given_up).sum(),
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -134,6 +154,9 @@ struct LagRow {
     behind: Option<i64>,
     /// The client id of its member.
     client_id: Option<String>,
+    /// The jobs of a share group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    jobs: Option<JobCounts>,
 }
 
 /// Answers `GET /api/group`.
@@ -143,7 +166,9 @@ pub(super) async fn get(
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
     console.ask(console.admin().list_topics(true)).await?;
-    let (described, committed) = describe(&console, &id).await?;
+    let (described, offsets) = describe(&console, &id).await?;
+    let committed = &offsets.committed;
+    let jobs = described.is_share_group().then(|| JobCounts::of(offsets.jobs.values()));
     if described.state == "Dead" && committed.is_empty() {
         return Err(Problem::missing(format!("there is no group {id:?}")));
     }
@@ -155,7 +180,7 @@ pub(super) async fn get(
     names.sort_unstable();
     names.dedup();
     let ends = lag::ends(&console, names.clone()).await;
-    let lags = Lags::of(&console, &committed, &ends).await;
+    let lags = Lags::of(&console, vec![&offsets], &ends).await;
     let mut rows: Vec<LagRow> = Vec::new();
     for name in names {
         let (committed, end) = (committed.get(name).map(|committed| committed.offset), ends.get(name).copied());
@@ -164,9 +189,10 @@ pub(super) async fn get(
             partition: name.partition,
             committed,
             end,
-            lag: committed.and_then(|committed| lags.get(name, committed)),
+            lag: lags.get(&offsets, name),
             behind: None,
             client_id: readers.get(name).map(|client_id| (*client_id).clone()),
+            jobs: offsets.jobs.get(name).map(|jobs| JobCounts::of(std::iter::once(jobs))),
         });
     }
     if by_lag.unwrap_or(false) {
@@ -194,18 +220,18 @@ pub(super) async fn get(
         state: described.state,
         protocol: described.protocol,
         members: members.collect(),
-        lag: lags.total(&committed),
+        lag: lags.total(&offsets),
+        jobs,
         behind: rows.iter().filter_map(|row| row.behind).max(),
         partitions: Rows { total, rows },
     }))
 }
 
-/// Returns a group and its committed offsets.
-async fn describe(console: &Console, id: &str) -> Result<(GroupDescription, Committed), Problem> {
-    let ids = [id.to_owned()];
-    let admin = console.admin();
-    let asking = futures_util::future::try_join(admin.describe_groups(&ids), admin.group_offsets(id, None));
-    let (described, committed) = console.ask(asking).await?;
-    let described = described.into_iter().next().map(|(_, described)| described);
-    Ok((described.ok_or_else(|| Problem::missing(format!("there is no group {id:?}")))??, committed))
+/// Returns a group and its offsets.
+async fn describe(console: &Console, id: &str) -> Result<(GroupDescription, GroupOffsets), Problem> {
+    let described = console.ask(console.admin().describe_groups(&[id.to_owned()])).await?.pop();
+    let (_, described) = described.ok_or_else(|| Problem::missing(format!("there is no group {id:?}")))?;
+    let described = described?;
+    let offsets = console.ask(console.admin().offsets_of(&described)).await?;
+    Ok((described, offsets))
 }

@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use futures_util::stream::{self, StreamExt};
 
 use crate::client::admin::record_counts::OffsetRange;
+use crate::client::admin::share_groups::GroupOffsets;
 use crate::client::fetch::FetchBatches;
-use crate::client::offsets::{CommittedOffset, LATEST, MAX_TIMESTAMP};
+use crate::client::offsets::{LATEST, MAX_TIMESTAMP};
 use crate::common::ids::{Offset, Timestamp, TopicPartition};
 use crate::record::batches;
 
@@ -32,28 +33,30 @@ pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) ->
 pub(super) struct Lags(HashMap<(TopicPartition, Offset), i64>);
 
 impl Lags {
-    /// Counts the records between these committed offsets and the ends of their partitions.
-    pub(super) async fn of<'a>(
+    /// Counts the records between the committed offsets of these groups and the ends of their partitions.
+    pub(super) async fn of(
         console: &Console,
-        committed: impl IntoIterator<Item = (&'a TopicPartition, &'a CommittedOffset)>,
+        groups: Vec<&GroupOffsets>,
         ends: &HashMap<TopicPartition, Offset>,
     ) -> Lags {
-        let range = |(name, committed): (&'a TopicPartition, &'a CommittedOffset)| {
-            Some((name.clone(), committed.offset, *ends.get(name)?))
-        };
-        let ranges: Vec<OffsetRange> = committed.into_iter().filter_map(range).collect();
+        let mut ranges: Vec<OffsetRange> = Vec::new();
+        for group in groups {
+            for (name, committed) in group.committed.iter().filter(|(name, _)| group.share_lag(name).is_none()) {
+                ranges.extend(ends.get(name).map(|end| (name.clone(), committed.offset, *end)));
+            }
+        }
         let counts = console.admin().count_records(&ranges, SOON).await;
         Lags(ranges.into_iter().map(|(name, start, _)| (name, start)).zip(counts).collect())
     }
 
-    /// Returns the lag of a partition; `None` if its end is not known.
-    pub(super) fn get(&self, name: &TopicPartition, committed: Offset) -> Option<i64> {
-        self.0.get(&(name.clone(), committed)).copied()
+    /// Returns the lag of a group in a partition; `None` if its offset or the end is not known.
+    pub(super) fn get(&self, group: &GroupOffsets, name: &TopicPartition) -> Option<i64> {
+        group.share_lag(name).or_else(|| self.0.get(&(name.clone(), group.committed.get(name)?.offset)).copied())
     }
 
-    /// Returns the lag of all partitions whose ends are known.
-    pub(super) fn total(&self, committed: &HashMap<TopicPartition, CommittedOffset>) -> i64 {
-        committed.iter().filter_map(|(name, committed)| self.get(name, committed.offset)).sum()
+    /// Returns the lag of a group in all partitions whose ends are known.
+    pub(super) fn total(&self, group: &GroupOffsets) -> i64 {
+        group.committed.keys().filter_map(|name| self.get(group, name)).sum()
     }
 }
 

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream::{self, StreamExt};
 
+use crate::client::admin::share_groups::GroupOffsets;
 use crate::client::metadata::TopicView;
 use crate::client::offsets::{EARLIEST, LATEST};
 use crate::common::ids::{Offset, TopicPartition};
@@ -91,18 +92,29 @@ async fn add_groups(
 ) -> Result<(), Problem> {
     let admin = console.admin();
     let ids: Vec<String> = console.ask(admin.list_groups()).await?.into_iter().map(|group| group.id).collect();
+    let mut share_groups = HashMap::new();
     for (id, described) in console.ask(admin.describe_groups(&ids)).await? {
         if let Ok(described) = described {
             samples.add(Metric::Members, &[&id], described.members.len());
+            share_groups.extend(described.is_share_group().then_some((id, described)));
         }
     }
-    let asking = ids.iter().map(|id| async move { (id, admin.group_offsets(id, None).await) });
+    let share_groups = &share_groups;
+    let asking = ids.iter().map(|id| async move {
+        let offsets = match share_groups.get(id) {
+            Some(group) => admin.offsets_of(group).await,
+            None => {
+                admin.group_offsets(id, None).await.map(|committed| GroupOffsets { committed, jobs: HashMap::new() })
+            }
+        };
+        (id, offsets)
+    });
     let late = admin.network().doors().clock.sleep(PATIENCE);
     let mut answers = stream::iter(asking).buffer_unordered(AT_ONCE).take_until(late).boxed();
-    while let Some((id, committed)) = answers.next().await {
-        if let Ok(committed) = committed {
-            let progress = committed.iter().map(|(name, committed)| {
-                let lag = ends.get(name).map(|end| (end - committed.offset).max(0));
+    while let Some((id, offsets)) = answers.next().await {
+        if let Ok(offsets) = offsets {
+            let progress = offsets.committed.iter().map(|(name, committed)| {
+                let lag = offsets.share_lag(name).or_else(|| Some((ends.get(name)? - committed.offset).max(0)));
                 (name, committed.offset, lag)
             });
             add_progress(id, progress, samples);

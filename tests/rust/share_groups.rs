@@ -133,7 +133,12 @@ impl Member {
     }
 
     fn acknowledge(&mut self, first: i64, last: i64, kind: i8) -> ErrorCode {
-        let batch = AcknowledgementBatch { first_offset: first, last_offset: last, acknowledge_types: vec![kind] };
+        let batch = AcknowledgementBatch {
+            first_offset: first,
+            last_offset: last,
+            acknowledge_types: vec![kind],
+            ..Default::default()
+        };
         let partitions = vec![AcknowledgePartition { partition_index: 0, acknowledgement_batches: vec![batch] }];
         let request = ShareAcknowledgeRequest {
             group_id: Some(GROUP.into()),
@@ -184,7 +189,7 @@ fn records(response: &ShareFetchResponse) -> Vec<(i64, String, i16)> {
 
 /// Returns the start offset and the lag of the group.
 fn progress(wire: &mut Wire) -> Vec<(i64, i64)> {
-    let group = DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None };
+    let group = DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), ..Default::default() };
     let response = wire.call(&DescribeShareGroupOffsetsRequest { groups: vec![group] }, 1).unwrap();
     assert_eq!(response.groups[0].error_code, ErrorCode::NONE, "{response:?}");
     let partitions = response.groups[0].topics.iter().flat_map(|topic| &topic.partitions);

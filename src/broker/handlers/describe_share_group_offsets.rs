@@ -8,15 +8,18 @@
 //!                UNKNOWN_TOPIC_OR_PARTITION
 //!   offset       -1 without an error if the group never read the partition
 //!   lag          records up to the end of the log that are not done; -1 if unknown
+//!   for a leader `is_for_leader`: the locked and the given-up records of the named partitions that this broker leads
 //!   permissions  Describe on the group and on each topic. Without names, other topics are left out
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use super::{Context, Outcome};
 use crate::broker::access::authorizer::Resource;
 use crate::broker::coordinators::{Groups, ShareStates};
+use crate::broker::shares::SharePartitions;
 use crate::common::ids::Uuid;
 use crate::coordinator::share::ShareKey;
 use crate::protocol::acl::Operation;
@@ -44,6 +47,9 @@ async fn describe(
     context: &Context,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
+    if group.is_for_leader {
+        return count(context.part(), context, group);
+    }
     let group_id = group.group_id;
     let known = groups.look(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
     let error_code = match &known {
@@ -110,6 +116,36 @@ async fn describe(
     });
     let topics = join_all(topics).await;
     DescribeShareGroupOffsetsResponseGroup { topics, group_id, ..Default::default() }
+}
+
+/// Returns the numbers that only the leader of a partition has.
+fn count(
+    shares: &Arc<SharePartitions>,
+    context: &Context,
+    group: DescribeShareGroupOffsetsRequestGroup,
+) -> DescribeShareGroupOffsetsResponseGroup {
+    let (group_id, metadata) = (group.group_id, &shares.partitions.metadata);
+    let named = group.topics.into_iter().flatten();
+    let allowed = named.filter(|topic| context.may(Operation::Describe, Resource::topic(&topic.topic_name)));
+    let topics = allowed.filter_map(|topic| {
+        let topic_id = metadata.read(|image| Some(image.topic(&topic.topic_name)?.id))?;
+        let leader = |index: i32| metadata.read(|image| Some(image.partition(&topic.topic_name, index)?.leader));
+        let led = topic.partitions.iter().copied().filter(|index| leader(*index) == Some(shares.node.id));
+        let partitions = led.map(|partition| {
+            let (locked, given_up) = shares.counts(&ShareKey { group_id: group_id.to_string(), topic_id, partition });
+            DescribeShareGroupOffsetsResponsePartition {
+                partition_index: partition,
+                start_offset: -1,
+                locked,
+                given_up,
+                ..Default::default()
+            }
+        });
+        let partitions = partitions.collect();
+        Some(DescribeShareGroupOffsetsResponseTopic { topic_name: topic.topic_name.clone(), topic_id, partitions })
+    });
+    let topics = topics.collect();
+    DescribeShareGroupOffsetsResponseGroup { group_id, topics, ..Default::default() }
 }
 
 /// Returns the start offset of a share partition, the epoch of its leader, and its lag.

@@ -18,9 +18,10 @@ use super::share_requests::{Acknowledged, acknowledge, check, leader};
 use super::{Context, Outcome};
 use crate::broker::shares::SharePartitions;
 use crate::common::ids::Uuid;
+use crate::coordinator::share::partition::acknowledge::Decision;
 use crate::protocol::messages::share_acknowledge::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
-    ShareAcknowledgeTopicResponse,
+    AcknowledgementBatch, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest,
+    ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
 };
 use crate::protocol::{ErrorCode, Str};
 use crate::replica::LeaderHint;
@@ -42,7 +43,7 @@ pub(super) async fn handle(
         request.topics.into_iter().flat_map(|topic| topic.partitions.into_iter().map(move |one| (topic.topic_id, one)));
     let batches = partitions.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.into_iter();
-        let batches = batches.map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types)).collect();
+        let batches = batches.map(|batch| (batch.first_offset, batch.last_offset, decisions(&batch))).collect();
         ((topic, partition.partition_index), batches)
     });
     let batches = batches.collect();
@@ -73,6 +74,16 @@ pub(super) async fn handle(
         node_endpoints: endpoints,
         ..Default::default()
     })
+}
+
+/// Returns the decisions of a batch; `None` for an unknown type.
+fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<Decision>> {
+    let decision = |code: &i8| match Decision::from_code(*code)? {
+        Decision::Release if batch.is_handed_back => Some(Decision::HandBack),
+        Decision::Accept if batch.is_dead_letter => Some(Decision::DeadLetter),
+        decision => Some(decision),
+    };
+    batch.acknowledge_types.iter().map(decision).collect()
 }
 
 fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> Outcome<ShareAcknowledgeResponse> {

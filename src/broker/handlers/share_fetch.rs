@@ -24,6 +24,7 @@ use crate::broker::shares::{Delivery, ShareFetch, SharePartitions};
 use crate::common::ids::Uuid;
 use crate::common::metrics::traffic::Flow;
 use crate::coordinator::share::ShareKey;
+use crate::coordinator::share::partition::acknowledge::Decision;
 use crate::coordinator::share::partition::acquire::{Acquired, Wanted};
 use crate::metadata::quotas::CONSUMER_BYTE_RATE;
 use crate::protocol::messages::share_fetch::{
@@ -72,7 +73,10 @@ pub(super) async fn handle(
     let acknowledgements = partitions().filter(|(_, partition)| !partition.acknowledgement_batches.is_empty());
     let acknowledgements = acknowledgements.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.iter();
-        let batches = batches.map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types.clone()));
+        let batches = batches.map(|batch| {
+            let decisions = batch.acknowledge_types.iter().copied().map(Decision::from_code);
+            (batch.first_offset, batch.last_offset, decisions.collect())
+        });
         ((topic, partition.partition_index), batches.collect())
     });
     let acknowledgements = acknowledgements.collect();

@@ -18,8 +18,8 @@ use crate::replica::LeaderHint;
 /// The longest id of a member.
 const LONGEST_ID: usize = 36;
 
-/// Ranges of offsets with Kafka's numbers for what became of their records.
-type Batches = Vec<(Offset, Offset, Vec<i8>)>;
+/// Ranges of offsets with what became of their records; `None` is an unknown type.
+type Batches = Vec<(Offset, Offset, Vec<Option<Decision>>)>;
 
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]
@@ -86,9 +86,9 @@ pub(super) async fn acknowledge(
 
 /// Returns the acknowledgements of a partition; `None` if they are malformed.
 fn decisions(batches: Batches, may_renew: bool) -> Option<Vec<Acknowledgement>> {
-    let decision = |code: i8| Decision::from_code(code).filter(|decision| may_renew || *decision != Decision::Renew);
-    let batch = |(first, last, codes): (Offset, Offset, Vec<i8>)| {
-        let decisions = codes.into_iter().map(decision).collect::<Option<Vec<Decision>>>()?;
+    let allowed = |decision: Option<Decision>| decision.filter(|decision| may_renew || *decision != Decision::Renew);
+    let batch = |(first, last, decisions): (Offset, Offset, Vec<Option<Decision>>)| {
+        let decisions = decisions.into_iter().map(allowed).collect::<Option<Vec<Decision>>>()?;
         Some(Acknowledgement { first, last, decisions })
     };
     let batches: Vec<Acknowledgement> = batches.into_iter().map(batch).collect::<Option<_>>()?;

@@ -1,18 +1,71 @@
 //! The metrics of the groups that this broker coordinates.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+
 use super::Lags;
+use crate::broker::Broker;
+use crate::common::ids::TopicPartition;
 use crate::common::metrics::groups::add_progress;
 use crate::common::metrics::samples::Samples;
 use crate::common::metrics::table::Metric;
 use crate::coordinator::groups::admin::GroupProgress;
+use crate::coordinator::share::ShareKey;
 
-pub(super) fn add(groups: &[GroupProgress], lags: &Lags, samples: &mut Samples) {
+/// How long the share coordinators may take to answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The number of share partitions that are requested at the same time.
+const AT_ONCE: usize = 16;
+
+/// The number of records after the start offset that are done, by share group and partition.
+pub(super) type Done = HashMap<String, HashMap<TopicPartition, i64>>;
+
+impl Broker {
+    /// Adds the start offsets of share groups to `groups`, as far as their share coordinators answer in time.
+    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupProgress]) -> Done {
+        let mut wanted = Vec::new();
+        // A share group commits no offsets.
+        for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
+            let id = &group.group_id;
+            let topics = self.coordinators.groups.look(id, |shard| Some(shard.share_group(id)?.states.clone())).await;
+            for (topic_id, (topic, partitions)) in topics.iter().flatten().flat_map(|states| &states.initialized) {
+                wanted.extend(partitions.iter().map(|partition| {
+                    let key = ShareKey { group_id: id.clone(), topic_id: *topic_id, partition: *partition };
+                    (index, TopicPartition::new(topic.as_str(), *partition), key)
+                }));
+            }
+        }
+        let mut requests = Vec::new();
+        for (index, name, key) in wanted {
+            requests.push(async move { (index, name, self.coordinators.share.summary(&key).await) });
+        }
+        let late = self.node.socket_clock.sleep(PATIENCE);
+        let summaries: Vec<_> = stream::iter(requests).buffered(AT_ONCE).take_until(late).collect().await;
+        let mut done = Done::new();
+        for (index, name, summary) in summaries {
+            if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
+                let group = &mut groups[index];
+                done.entry(group.group_id.clone()).or_default().insert(name.clone(), summary.done.max(0).into());
+                group.offsets.push((name, summary.start));
+            }
+        }
+        done
+    }
+}
+
+pub(super) fn add(groups: &[GroupProgress], lags: &Lags, done: &Done, samples: &mut Samples) {
     samples.add(Metric::Groups, &[], groups.len());
-    samples.add(Metric::GroupOffsets, &[], groups.iter().map(|group| group.offsets.len()).sum::<usize>());
+    let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
+    samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
     for GroupProgress { group_id, state, members, offsets } in groups {
         samples.add(Metric::Members, &[group_id], *members);
         samples.add(Metric::GroupState, &[group_id, state], 1);
-        let progress = offsets.iter().map(|(name, offset)| (name, *offset, lags.records(name, *offset)));
+        let progress = offsets.iter().map(|(name, offset)| {
+            let done = done.get(group_id).and_then(|done| done.get(name)).copied().unwrap_or(0);
+            (name, *offset, lags.records(name, *offset).map(|lag| (lag - done).max(0)))
+        });
         add_progress(group_id, progress, samples);
         for (name, offset) in offsets {
             if let Some(seconds) = lags.seconds(name, *offset) {

@@ -56,11 +56,13 @@ impl Broker {
         // Only one caller at a time, because the values of a large cluster need much memory.
         let mut known = self.lags.lock().await;
         let coordinated = self.coordinators.groups.clone();
-        let groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
+        let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
+        let done = self.add_share_offsets(&mut groups).await;
         let finder = LagFinder { partitions: &self.partitions, others: &self.other_brokers };
         let lags = Arc::new(finder.find(&groups, &known).await);
         *known = lags.clone();
         let (partitions, telemetry, tables) = (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
+        let shares = self.shares.clone();
         let reading = self.node.shutdown.blocking(move || {
             let mut samples = Samples::default();
             let node = &partitions.node;
@@ -73,7 +75,8 @@ impl Broker {
             tiered::add(&partitions, &mut samples);
             partitions.metadata.add_metrics(&mut samples);
             tables.add_metrics(&mut samples);
-            groups::add(&groups, &lags, &mut samples);
+            groups::add(&groups, &lags, &done, &mut samples);
+            shares.add_metrics(&mut samples);
             telemetry.add_metrics(&mut samples);
             process::add(&mut samples);
             samples

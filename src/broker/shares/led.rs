@@ -159,6 +159,11 @@ impl LedShare {
         self.state.lock().machine.lock_ms()
     }
 
+    /// Returns how many records members have locked.
+    pub(super) fn locked(&self) -> i64 {
+        self.state.lock().machine.locked()
+    }
+
     /// Releases the records of a member.
     pub(super) fn release(self: &Arc<Self>, member_id: &str) {
         self.run(|machine, _| machine.release(member_id));
@@ -310,6 +315,7 @@ impl LedShare {
             let mut state = self.state.lock();
             let before = state.machine.next_deadline();
             let step = work(&mut state.machine, now);
+            shares.given_up.add(&self.key, state.machine.take_given_up());
             if state.machine.next_deadline() != before {
                 self.deadline.notify_one();
             }

@@ -7,10 +7,12 @@
 //!   locks         `coordinator::share::partition`, driven by      [`led`]
 //!   records       from the log of the partition; a fetch without any waits   [`fetching`]
 //!   dead letters  records that the group gives up                 [`dead_letters`]
+//!   counts        how many records are locked, and were given up  [`counts`]
 //! ```
 //! A share partition is loaded from the share coordinator by the first fetch of a member. It is dropped when no member of the
 //! group reads from this broker any more, or when another broker leads the partition.
 
+mod counts;
 mod dead_letters;
 mod fetching;
 mod led;
@@ -34,6 +36,7 @@ use crate::coordinator::share::ShareKey;
 use crate::protocol::ErrorCode;
 use crate::replica::Partition;
 
+use self::counts::GivenUp;
 use self::members::Members;
 use self::sessions::ShareSessions;
 
@@ -51,6 +54,7 @@ pub(super) struct SharePartitions {
     others: Arc<OtherBrokers>,
     pub(super) sessions: ShareSessions,
     members: Members,
+    given_up: GivenUp,
     led: Mutex<BTreeMap<ShareKey, Arc<Slot>>>,
 }
 
@@ -77,6 +81,7 @@ impl SharePartitions {
             others: others.clone(),
             sessions: ShareSessions::default(),
             members: Members::default(),
+            given_up: GivenUp::default(),
             led: Mutex::default(),
         })
     }

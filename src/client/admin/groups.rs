@@ -37,12 +37,19 @@ pub struct GroupDescription {
     pub id: String,
     /// `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty`, `Dead`.
     pub state: String,
-    /// `consumer` for consumers.
+    /// `consumer` for consumers, `share` for share groups, `streams` for streams groups.
     pub protocol_type: String,
     /// The assignor.
     pub protocol: String,
     /// Its members.
     pub members: Vec<GroupMember>,
+}
+
+impl GroupDescription {
+    /// Returns whether it is a share group.
+    pub fn is_share_group(&self) -> bool {
+        self.protocol_type == super::share_groups::SHARE
+    }
 }
 
 /// A member of a group.
@@ -100,7 +107,7 @@ impl Admin {
                 let response = self.ask_coordinator(id, &request).await?;
                 let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
                 let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
-                if is_missing && let Some(group) = self.describe_consumer_group(id).await? {
+                if is_missing && let Some(group) = self.describe_other_group(id).await? {
                     return Ok(group);
                 }
                 group_error(&self.network, id, group.error_code, || {
@@ -131,6 +138,17 @@ impl Admin {
             each.push((id.clone(), result.await));
         }
         Ok(each)
+    }
+
+    /// Returns a group of a kind that DescribeGroups does not know.
+    async fn describe_other_group(&self, id: &str) -> Result<Option<GroupDescription>> {
+        if let Some(group) = self.describe_consumer_group(id).await? {
+            return Ok(Some(group));
+        }
+        match self.describe_share_group(id).await? {
+            Some(group) => Ok(Some(group)),
+            None => self.describe_streams_group(id).await,
+        }
     }
 
     /// Deletes groups with their offsets. The groups must have no members.
@@ -164,7 +182,7 @@ impl Admin {
         offsets::committed(&self.network, group, partitions, false, self.timeout).await
     }
 
-    /// Sets a group's committed offsets. The group must have no members.
+    /// Sets a group's committed offsets, or the offsets at which a share group continues. The group must have no members.
     ///
     /// # Errors
     /// The error of the group; [`ErrorCode::UNKNOWN_MEMBER_ID`] while it has members.
@@ -173,7 +191,14 @@ impl Admin {
         group: &str,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
-        offsets::commit(&self.network, &Committer::anyone(group), offsets, self.timeout).await
+        let Err(error) = offsets::commit(&self.network, &Committer::anyone(group), offsets, self.timeout).await else {
+            return Ok(());
+        };
+        // A share group refuses commits.
+        if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
+            return self.alter_share_group_offsets(group, offsets).await;
+        }
+        Err(error)
     }
 
     /// Deletes a group's committed offsets for these partitions. No member may subscribe to their topics.

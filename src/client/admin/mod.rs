@@ -5,6 +5,7 @@
 //! | [`topics`] | create, delete, describe and list topics; add partitions; delete records |
 //! | [`configs`] | describe and alter configs |
 //! | [`groups`] | list, describe and delete groups; their offsets |
+//! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
 //! | [`acls`] | create, describe and delete access control entries |
 //! | [`users`] | describe and delete users, set their passwords |
 //! | [`quotas`] | describe and alter quotas |
@@ -33,7 +34,9 @@ pub mod quotas;
 pub mod reassign;
 pub mod record_counts;
 pub mod replicas;
+pub mod share_groups;
 mod soon;
+mod streams_groups;
 pub mod throttle;
 pub mod topics;
 pub mod transactions;

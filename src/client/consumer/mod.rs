@@ -325,6 +325,17 @@ impl Consumer {
         }
     }
 
+    /// Takes part in the group as [`Consumer::poll`] does, and returns the rebalances. It returns no records, and does not wait.
+    ///
+    /// # Errors
+    /// Errors of the group that do not resolve by themselves.
+    pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
+        self.check_open()?;
+        let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
+        let _polling = Polling::begin(&group.link);
+        self.step()
+    }
+
     /// Returns the group's committed offsets for these partitions; partitions without one are left out.
     ///
     /// # Errors

@@ -193,7 +193,14 @@ impl<'a> Examination<'a> {
             self.limited("the description of the group", describing),
             self.limited("the committed offsets", self.admin.group_offsets(id, None)),
         );
-        GroupMoment { described, committed, ends: HashMap::new() }
+        let (committed, jobs) = match &described {
+            Ok(group) if group.is_share_group() => match self.limited("the jobs", self.admin.offsets_of(group)).await {
+                Ok(offsets) => (Ok(offsets.committed), offsets.jobs),
+                Err(error) => (Err(error), HashMap::new()),
+            },
+            _ => (committed, HashMap::new()),
+        };
+        GroupMoment { described, committed, jobs, ends: HashMap::new() }
     }
 
     /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::client::admin::groups::GroupDescription;
 use crate::client::admin::quorum::Quorum;
+use crate::client::admin::share_groups::Jobs;
 use crate::client::connection::Stage;
 use crate::client::metadata::{PartitionView, TopicView};
 use crate::client::offsets::CommittedOffset;
@@ -153,6 +154,8 @@ pub(super) struct GroupFacts {
 pub(super) struct GroupMoment {
     pub(super) described: Result<GroupDescription>,
     pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
+    /// The jobs of a share group, whose committed offsets are its start offsets.
+    pub(super) jobs: HashMap<TopicPartition, Jobs>,
     /// The end of each partition with a committed offset.
     pub(super) ends: HashMap<TopicPartition, Offset>,
 }

@@ -21,6 +21,9 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
         Ok(described) => described,
         Err(error) => return refused(facts, group, error, report),
     };
+    if described.is_share_group() {
+        return super::share_groups::judge(facts, group, described, report);
+    }
     if !described.members.is_empty() {
         members(facts, group, described, report);
     }
@@ -303,7 +306,12 @@ mod tests {
         };
         let committed = committed.iter().map(|(index, offset)| (name(*index), CommittedOffset::new(*offset)));
         let ends = ends.iter().map(|(index, end)| (name(*index), *end));
-        GroupMoment { described: Ok(described), committed: Ok(committed.collect()), ends: ends.collect() }
+        GroupMoment {
+            described: Ok(described),
+            committed: Ok(committed.collect()),
+            jobs: HashMap::new(),
+            ends: ends.collect(),
+        }
     }
 
     /// Returns the facts of a group that reads `t`, whose two partitions have the offsets 10 to 100.
@@ -316,7 +324,7 @@ mod tests {
 
     fn refused(code: ErrorCode) -> Facts {
         let described = Err(ClientError::kafka(code, "describe group g"));
-        with(GroupMoment { described, committed: Ok(HashMap::new()), ends: HashMap::new() })
+        with(GroupMoment { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
     }
 
     fn reads(facts: &Facts) -> bool {

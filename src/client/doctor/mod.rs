@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `examination` | the requests, which collect the facts |
 //! | `facts` | the facts: plain data |
-//! | `addresses`, `quorum`, `topics`, `transactions`, `groups`, `reader` | the judgement of the facts, without I/O |
+//! | `addresses`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `reader` | the judgement of the facts, without I/O |
 //! | `report` | the findings and their codes |
 
 mod addresses;
@@ -17,6 +17,7 @@ mod groups;
 mod quorum;
 mod reader;
 mod report;
+mod share_groups;
 #[cfg(test)]
 mod testing;
 mod topics;

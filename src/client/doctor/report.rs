@@ -83,6 +83,7 @@ codes! {
     OffsetBeforeStart "offset-before-start" "Records were deleted before the group has read them."
     NoCommittedOffset "no-committed-offset" "The group has no committed offset, so `auto.offset.reset` decides where it begins."
     LagGrows "lag-grows" "The group commits no progress while new records arrive."
+    JobsGivenUp "jobs-given-up" "The share group has given up jobs: they were rejected, delivered too often, or failed to the end."
     Paused "paused" "The consumer has paused its partitions."
     BeganAtEnd "began-at-end" "The consumer began after the last record, because `auto.offset.reset` is `latest` by default."
     Reachable "reachable" "All brokers answer at their advertised addresses."

@@ -55,6 +55,11 @@ impl Demand {
         self.waiting > 0
     }
 
+    /// Returns the number of callers that wait for a record.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
     /// Returns when the caller seems to need no more records, if it takes no further one.
     pub(super) fn over_at(&self) -> Option<Duration> {
         (self.waiting == 0).then(|| self.last + BUSY)

@@ -10,15 +10,30 @@ use crate::common::runs::Runs;
 /// How long before its end a lock is renewed, as a part of its duration.
 const EARLY: u32 = 2;
 
-/// What is reported about a record, with Kafka's numbers.
+/// What is reported about a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// There is no record at this offset.
-    Gap = 0,
-    Accept = 1,
-    Release = 2,
-    Reject = 3,
-    Renew = 4,
+    Gap,
+    Accept,
+    Release,
+    Reject,
+    Renew,
+    HandBack,
+    DeadLetter,
+}
+
+impl Kind {
+    /// Returns Kafka's number for it.
+    pub(super) fn code(self) -> i8 {
+        match self {
+            Kind::Gap => 0,
+            Kind::Accept | Kind::DeadLetter => 1,
+            Kind::Release | Kind::HandBack => 2,
+            Kind::Reject => 3,
+            Kind::Renew => 4,
+        }
+    }
 }
 
 impl From<Decision> for Kind {
@@ -27,6 +42,8 @@ impl From<Decision> for Kind {
             Decision::Accept => Kind::Accept,
             Decision::Release => Kind::Release,
             Decision::Reject => Kind::Reject,
+            Decision::HandBack => Kind::HandBack,
+            Decision::DeadLetter => Kind::DeadLetter,
         }
     }
 }
@@ -83,6 +100,25 @@ impl Locks {
         locked.open.remove(first, last);
         locked.decided.set(first, last, kind);
         true
+    }
+
+    /// Hands all locked records back.
+    pub(super) fn hand_back_all(&mut self) {
+        for locked in self.partitions.values_mut() {
+            for run in std::mem::take(&mut locked.open).from(0) {
+                locked.decided.set(run.first, run.last, Kind::HandBack);
+            }
+        }
+    }
+
+    /// Returns whether there are decisions that were not sent yet.
+    pub(super) fn has_decisions(&self) -> bool {
+        self.partitions.values().any(|locked| !locked.decided.is_empty())
+    }
+
+    /// Returns whether no record is locked, and no report is left.
+    pub(super) fn is_empty(&self) -> bool {
+        self.partitions.values().all(|locked| locked.open.is_empty() && locked.decided.is_empty())
     }
 
     /// Returns whether a record is locked for this member.

@@ -29,10 +29,16 @@ pub(super) fn start(inner: &Arc<Inner>) -> JoinHandle<()> {
     inner.network.doors().spawn(async move {
         let (mut member, mut failures) = (Member::default(), 0);
         while let Some(inner) = Weak::upgrade(&weak) {
-            if inner.state.lock().is_over() {
-                return inner.leave(&member).await;
-            }
             let mut news = inner.news.subscribe();
+            if inner.state.lock().is_over() {
+                // A broker releases the records of a member that has left, so the last reports come first.
+                let readers = std::mem::take(&mut inner.state.lock().readers);
+                // These tasks do not panic.
+                futures_util::future::join_all(readers.into_values()).await;
+                inner.leave(&member).await;
+                inner.has_left.send_replace(true);
+                return;
+            }
             let rest = match inner.advance(&mut member).await {
                 Ok(rest) => {
                     failures = 0;
@@ -58,7 +64,7 @@ pub(super) fn start(inner: &Arc<Inner>) -> JoinHandle<()> {
                     changed = news.changed() => {
                         let Some(inner) = weak.upgrade().filter(|_| changed.is_ok()) else { return };
                         let state = inner.state.lock();
-                        let is_back = member.epoch == 0 && state.demand.is_urgent();
+                        let is_back = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
                         if state.is_over() || (failures == 0 && (state.is_stale || is_back)) {
                             break;
                         }
@@ -78,33 +84,51 @@ struct Member {
     next_beat: Duration,
     /// Whether the group has a start.
     is_prepared: bool,
+    /// Whether it has subscribed to no topics, so that other members read its partitions.
+    is_unsubscribed: bool,
 }
 
 impl Inner {
     /// Sends a heartbeat if one is due, and finds the leaders of the partitions. Returns how long to wait.
     ///
-    /// While no job is taken, for example because the current one takes long, the member leaves: other members read its
-    /// partitions then. It keeps the jobs that it has.
+    /// While no job is taken, other members should read this member's partitions. Without any job it leaves. With a job, which
+    /// takes long, it stays, because it would lose the lock; if it has only some of the partitions, it unsubscribes.
     async fn advance(self: &Arc<Self>, member: &mut Member) -> Result<Duration> {
         let clock = &self.network.doors().clock;
-        let over_at = self.state.lock().demand.over_at();
-        if over_at.is_some_and(|over_at| over_at <= clock.monotonic()) {
+        let (over_at, has_locks, assigned) = {
+            let state = self.state.lock();
+            let has_locks = !state.locks.is_empty() || !state.reporting.is_empty() || !state.fetching.is_empty();
+            (state.demand.over_at(), has_locks, state.assigned.len())
+        };
+        let is_busy = over_at.is_some_and(|over_at| over_at <= clock.monotonic());
+        if is_busy && !has_locks {
             self.leave(member).await;
             *member = Member { is_prepared: member.is_prepared, ..Member::default() };
             self.state.lock().assigned = Arc::default();
+            self.state.lock().reads_since = None;
             self.wake_tasks();
             return Ok(FOREVER);
         }
-        if clock.monotonic() >= member.next_beat {
-            self.beat(member).await?;
+        let unsubscribes = is_busy && (member.is_unsubscribed || assigned < self.partition_count());
+        if clock.monotonic() >= member.next_beat || unsubscribes != member.is_unsubscribed {
+            self.beat(member, unsubscribes).await?;
         }
         let is_complete = self.read_from_leaders().await?;
-        let next = over_at.map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
+        let next = over_at.filter(|_| !is_busy).map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
         let rest = next.saturating_sub(clock.monotonic());
         Ok(if is_complete { rest } else { rest.min(BRIEF) })
     }
 
-    async fn beat(&self, member: &mut Member) -> Result<()> {
+    /// Returns the number of partitions of all topics.
+    fn partition_count(&self) -> usize {
+        let view = self.network.view();
+        let topics = self.config.topics.iter().filter_map(|name| view.topics.get(name.as_str()));
+        topics.map(|topic| topic.partitions.len()).sum()
+    }
+
+    async fn beat(&self, member: &mut Member, unsubscribes: bool) -> Result<()> {
+        // A member joins with topics.
+        let unsubscribes = unsubscribes && member.epoch != 0;
         if member.epoch == 0 {
             for topic in &self.config.topics {
                 // An error names the topic.
@@ -116,12 +140,13 @@ impl Inner {
                 member.is_prepared = true;
             }
         }
-        let topics = self.config.topics.iter().map(|name| Str::from(name.as_str()));
+        let topics = self.config.topics.iter().filter(|_| !unsubscribes).map(|name| Str::from(name.as_str()));
         let request = ShareGroupHeartbeatRequest {
             group_id: Str::from(self.config.group_id.as_str()),
             member_id: Str::from(self.member_id.as_str()),
             member_epoch: member.epoch,
-            subscribed_topic_names: (member.epoch == 0).then(|| topics.collect()),
+            subscribed_topic_names: (member.epoch == 0 || unsubscribes != member.is_unsubscribed)
+                .then(|| topics.collect()),
             ..Default::default()
         };
         let coordinator = self.network.coordinator(&self.config.group_id).await?;
@@ -150,6 +175,9 @@ impl Inner {
             }
         }
         member.epoch = response.member_epoch;
+        if !std::mem::replace(&mut member.is_unsubscribed, unsubscribes) && unsubscribes {
+            self.state.lock().reads_since = None;
+        }
         let interval = Duration::from_millis(u64::try_from(response.heartbeat_interval_ms).unwrap_or(0));
         member.next_beat = self.network.doors().clock.monotonic() + interval;
         if let Some(assignment) = response.assignment {

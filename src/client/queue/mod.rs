@@ -3,12 +3,14 @@
 //! | file | what is in it |
 //! |---|---|
 //! | this one | [`Queue`]: the next record, and what became of it |
+//! | `state` | the records that no caller has taken yet, and which of them is next: state without I/O |
 //! | `member` | heartbeats: which partitions this member reads, and from which brokers |
 //! | `start` | where a new group begins |
 //! | `reader` | the requests to one broker |
 //! | `session` | their content: state without I/O |
 //! | `locks` | the records that are locked for this member: state without I/O |
 //! | `demand` | how many records are locked ahead: state without I/O |
+//! | [`redrive`] | sends dead letters back to their topics |
 //!
 //! A broker locks a record for this member, and gives it to another one if nothing is reported in time. The lock of a job
 //! that takes longer is renewed.
@@ -17,10 +19,12 @@ mod demand;
 mod locks;
 mod member;
 mod reader;
+pub mod redrive;
 mod session;
 mod start;
+mod state;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,15 +36,12 @@ use super::config::NetworkConfig;
 use super::consumer::FetchedBatch;
 use super::network::Network;
 use super::{ClientError, Doors, Result};
-use crate::common::ids::{NodeId, Offset, Uuid};
+use crate::common::ids::{Offset, Uuid};
 use crate::config::Values;
 
-use demand::Demand;
-use locks::Locks;
+use state::QueueState;
 
-/// How long a locked record waits for a caller. Then another member gets it.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often a caller looks whether the group was joined.
+/// How often a caller looks whether the group was joined, or whether a suspect may be taken.
 const JOINING: Duration = Duration::from_millis(50);
 
 /// A partition by the id of its topic.
@@ -87,6 +88,10 @@ pub enum Decision {
     Release,
     /// It cannot be done. The group gives it up.
     Reject,
+    /// The member stops, or has not begun with it. It is released, and Strandline's brokers do not count the delivery.
+    HandBack,
+    /// It is in a dead-letter topic. It is accepted, and Strandline's brokers count it as given up.
+    DeadLetter,
 }
 
 /// A record that is locked for this member.
@@ -96,6 +101,10 @@ pub struct Job {
     pub record: FetchedBatch,
     /// How often it was delivered, this time included.
     pub deliveries: i16,
+    /// Whether it has used up half of its deliveries. It may be the reason why members crash, so it should be processed alone.
+    pub is_suspect: bool,
+    /// Whether this is its last delivery: if it is released, or its member crashes, the group gives it up.
+    pub is_last: bool,
     /// Its id in this queue.
     pub id: JobId,
 }
@@ -145,40 +154,12 @@ struct Inner {
     state: Mutex<QueueState>,
     /// Wakes the callers that wait for a job.
     arrived: Notify,
+    /// Wakes the callers that wait until the brokers have confirmed all decisions.
+    confirmed: Notify,
+    /// Whether the member has ended its sessions and left its group.
+    has_left: watch::Sender<bool>,
     /// Increases when there is something new for the readers or for the heartbeats.
     news: watch::Sender<u64>,
-}
-
-#[derive(Debug, Default)]
-struct QueueState {
-    /// The assigned partitions.
-    assigned: Arc<BTreeSet<PartitionId>>,
-    /// Whether the leaders of some may have changed.
-    is_stale: bool,
-    locks: Locks,
-    ready: VecDeque<Ready>,
-    demand: Demand,
-    /// How often the group delivers a record; 0 until that is known.
-    delivery_limit: i16,
-    /// When the first broker was asked for records.
-    reads_since: Option<Duration>,
-    readers: HashMap<NodeId, JoinHandle<()>>,
-    heartbeats: Option<JoinHandle<()>>,
-    counts: Counts,
-    /// The error with which the queue has ended.
-    failed: Option<ClientError>,
-    is_stopped: bool,
-    is_closing: bool,
-}
-
-/// Neighbouring records that no caller has taken yet.
-#[derive(Debug)]
-struct Ready {
-    records: FetchedBatch,
-    deliveries: i16,
-    topic: Uuid,
-    /// When they were locked.
-    since: Duration,
 }
 
 /// Counts a caller that waits for a job.
@@ -200,6 +181,8 @@ impl Queue {
             member_id: Uuid::random().to_string(),
             state: Mutex::default(),
             arrived: Notify::new(),
+            confirmed: Notify::new(),
+            has_left: watch::Sender::new(false),
             news: watch::Sender::new(0),
         };
         Ok(Queue { inner: Arc::new(inner) })
@@ -226,11 +209,27 @@ impl Queue {
         if state.is_stopped {
             return None;
         }
-        let job = state.take()?;
-        state.demand.taken(self.inner.network.doors().clock.monotonic());
+        let job = state.take(self.inner.network.doors().clock.monotonic())?;
         drop(state);
         self.inner.wake_tasks();
         Some(job)
+    }
+
+    /// Returns a job that has arrived with its last delivery, also after [`Queue::stop`].
+    pub fn take_last(&self) -> Option<Job> {
+        self.inner.state.lock().take_last()
+    }
+
+    /// Waits until the brokers have answered all decisions so far, so that a crash does not undo them.
+    pub async fn flush(&self) {
+        loop {
+            let mut confirmed = std::pin::pin!(self.inner.confirmed.notified());
+            confirmed.as_mut().enable();
+            if self.inner.state.lock().is_confirmed() {
+                return;
+            }
+            confirmed.await;
+        }
     }
 
     /// Waits until [`Queue::take`] has a job, or until none has arrived for the time `idle`. The first call joins the group.
@@ -256,7 +255,7 @@ impl Queue {
                 if state.heartbeats.is_none() {
                     state.heartbeats = Some(member::start(&self.inner));
                 }
-                if !state.ready.is_empty() {
+                if state.has_job(clock.monotonic()) {
                     return Ok(Arrival::Job);
                 }
                 if waiting.is_none() {
@@ -264,7 +263,8 @@ impl Queue {
                     waiting = Some(Waiting(inner));
                 }
                 // Joining the group takes a moment, in which no job can arrive.
-                idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle))
+                let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
+                if state.ready.is_empty() { until } else { Some(None) }
             };
             inner.wake_tasks();
             let idle = async {
@@ -288,8 +288,9 @@ impl Queue {
         let is_in_time = {
             let mut state = self.inner.state.lock();
             let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
+            state.suspects.remove(&job);
             // A closed queue has released the job.
-            state.counts.late += u64::from(!is_in_time && !state.is_closing);
+            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != Decision::HandBack);
             is_in_time
         };
         self.inner.wake_tasks();
@@ -324,22 +325,32 @@ impl Queue {
         state.is_stopped || state.is_over()
     }
 
-    /// Reports what was decided, releases the other jobs, and leaves the group. A second call does nothing.
-    pub async fn close(&self) {
-        let (readers, heartbeats) = {
+    /// Hands all jobs back that are not decided, also those that were taken, and returns no more.
+    pub fn hand_back(&self) {
+        {
             let mut state = self.inner.state.lock();
             state.is_closing = true;
-            state.ready.clear();
-            (std::mem::take(&mut state.readers), state.heartbeats.take())
-        };
+            state.locks.hand_back_all();
+        }
         self.inner.arrived.notify_waiters();
         self.inner.wake_tasks();
-        // These tasks do not panic.
-        for reader in readers.into_values() {
-            let _ = reader.await;
-        }
-        if let Some(heartbeats) = heartbeats {
-            let _ = heartbeats.await;
+    }
+
+    /// Reports what was decided, releases the jobs that were taken, hands the others back, and leaves the group. A second call
+    /// waits for the first.
+    pub async fn close(&self) {
+        let has_joined = {
+            let mut state = self.inner.state.lock();
+            state.is_closing = true;
+            state.hand_back(|_| true);
+            state.heartbeats.is_some()
+        };
+        self.inner.arrived.notify_waiters();
+        self.inner.confirmed.notify_waiters();
+        self.inner.wake_tasks();
+        if has_joined {
+            // The sender is in this queue.
+            let _ = self.inner.has_left.subscribe().wait_for(|has_left| *has_left).await;
         }
     }
 }
@@ -354,49 +365,8 @@ impl Inner {
     fn fail(&self, error: ClientError) {
         self.state.lock().failed.get_or_insert(error);
         self.arrived.notify_waiters();
+        self.confirmed.notify_waiters();
         self.wake_tasks();
-    }
-}
-
-impl QueueState {
-    fn take(&mut self) -> Option<Job> {
-        loop {
-            let ready = self.ready.front_mut()?;
-            let record = ready.records.split_to(1);
-            let (deliveries, topic) = (ready.deliveries, ready.topic);
-            if ready.records.is_empty() {
-                self.ready.pop_front();
-            }
-            let partition = (topic, record.partition().partition);
-            let Some(offset) = record.records().next().map(|record| record.offset) else { continue };
-            // Its broker may have taken the lock back.
-            if self.locks.is_locked(partition, offset) {
-                return Some(Job { record, deliveries, id: JobId { partition, offset } });
-            }
-        }
-    }
-
-    /// Releases the records that no caller has taken for a while. One that would be given up then stays. Returns when the next
-    /// ones are due.
-    fn give_back(&mut self, now: Duration) -> Option<Duration> {
-        let QueueState { ready, locks, delivery_limit, .. } = self;
-        ready.retain(|jobs| {
-            let stays = jobs.since + PATIENCE > now || jobs.deliveries >= *delivery_limit;
-            if !stays {
-                let partition = (jobs.topic, jobs.records.partition().partition);
-                for record in jobs.records.records() {
-                    locks.decide(partition, record.offset, Decision::Release.into());
-                }
-            }
-            stays
-        });
-        let due = ready.iter().filter(|jobs| jobs.deliveries < *delivery_limit).map(|jobs| jobs.since + PATIENCE);
-        due.min()
-    }
-
-    /// Returns whether the queue has ended, or is about to.
-    fn is_over(&self) -> bool {
-        self.is_closing || self.failed.is_some()
     }
 }
 

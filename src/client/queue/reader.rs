@@ -12,7 +12,8 @@ use tokio::task::JoinHandle;
 
 use super::locks::{Kind, Report};
 use super::session::{Session, delivered};
-use super::{Inner, PartitionId, Ready};
+use super::state::Ready;
+use super::{Inner, PartitionId};
 use crate::client::metadata::{BrokerView, ClusterView};
 use crate::client::network::{Network, Purpose};
 use crate::client::{ClientError, Result};
@@ -36,7 +37,7 @@ pub(super) fn start(inner: &Arc<Inner>, node: NodeId) -> JoinHandle<()> {
         loop {
             let began = network.doors().clock.monotonic();
             let error = match read(&weak, node).await {
-                Ok(()) => return,
+                Ok(()) => return weak.upgrade().map_or((), |inner| inner.lose(node, false)),
                 Err(error) => error,
             };
             let Some(inner) = weak.upgrade() else { return };
@@ -101,6 +102,8 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
     drop(inner);
     let (mut fetching, mut reporting): (Pending<ShareFetchResponse>, Pending<ShareAcknowledgeResponse>) = (None, None);
     let (mut reported, mut partitions) = (Vec::new(), Partitions::default());
+    // Whether a request has followed the current fetch, which ends its wait on Strandline's brokers.
+    let mut is_overtaken = false;
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
         news.borrow_and_update();
@@ -117,20 +120,33 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
             if reporting.is_none() && session.is_open() {
                 let may_renew = version >= RENEWS && !state.is_over();
                 let reports = state.locks.take(node, may_renew, now);
-                if is_done {
+                // The records of an unanswered fetch would lose a delivery with the session.
+                let ends_fetch = fetching.is_some() && !is_overtaken && (is_done || state.is_isolating());
+                if is_done && fetching.is_none() {
                     last = Some(reports);
-                } else if !reports.is_empty() {
+                } else if !reports.is_empty() || ends_fetch {
+                    is_overtaken = true;
                     let reply = connection.start(&session.acknowledge(&reports, false), version)?;
                     reporting = Some(Box::pin(reply.wait(timeout)));
                     reported = reports;
                 }
             }
-            if fetching.is_none() && !partitions.is_empty() && !is_done {
-                let ready = state.ready.iter().map(|ready| ready.records.len()).sum();
-                if let Some(want) = state.demand.ask(node, ready, inner.config.max_records, now) {
-                    state.reads_since.get_or_insert(now);
-                    let request = session.fetch(partitions, want, &inner.config);
-                    fetching = Some(Box::pin(connection.start(&request, fetch_version)?.wait(timeout)));
+            if fetching.is_none()
+                && !partitions.is_empty()
+                && !is_done
+                && let Some(want) = state.ask(node, inner.config.max_records, now)
+            {
+                state.reads_since.get_or_insert(now);
+                let request = session.fetch(partitions, want, &inner.config);
+                fetching = Some(Box::pin(connection.start(&request, fetch_version)?.wait(timeout)));
+                is_overtaken = false;
+            }
+            note(&mut state.fetching, node, fetching.is_some());
+            note(&mut state.reporting, node, reporting.is_some());
+            if state.is_confirmed() {
+                inner.confirmed.notify_waiters();
+                if state.is_isolating() && state.fetching.is_empty() {
+                    inner.arrived.notify_waiters();
                 }
             }
             let renewal = state.locks.next_renewal(node).filter(|_| version >= RENEWS && reporting.is_none());
@@ -164,6 +180,14 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
             () = sleep(&network, due.map(|due| due.saturating_sub(now))) => {}
         }
     }
+}
+
+/// Notes whether a broker has a request to answer.
+fn note(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
+    match is_pending {
+        true => brokers.insert(node),
+        false => brokers.remove(&node),
+    };
 }
 
 /// Waits for a response; forever if there is no request.
@@ -232,11 +256,11 @@ impl Inner {
             tracing::error!("{place} has a damaged batch, and the group gives up offsets {first} to {last}: {error}");
             state.locks.decide_all(id, (first, last), Kind::Reject);
         }
-        let before = state.ready.len();
+        let has_records = !found.jobs.is_empty();
         let ready =
             found.jobs.into_iter().map(|(records, deliveries)| Ready { records, deliveries, topic: id.0, since: now });
-        state.ready.extend(ready);
-        state.ready.len() > before
+        state.add(ready);
+        has_records
     }
 
     /// Handles a partition that cannot be read from this broker.
@@ -271,14 +295,16 @@ impl Inner {
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
                 (Kind::Renew, code) => state.locks.renewed(node, *report, code == ErrorCode::NONE, now),
-                (Kind::Gap, _) => {}
-                (Kind::Accept, ErrorCode::NONE) => state.counts.accepted += jobs,
+                (Kind::Gap, _) | (Kind::HandBack, ErrorCode::NONE) => {}
+                (Kind::Accept | Kind::DeadLetter, ErrorCode::NONE) => state.counts.accepted += jobs,
                 (Kind::Release, ErrorCode::NONE) => state.counts.released += jobs,
                 (Kind::Reject, ErrorCode::NONE) => state.counts.rejected += jobs,
                 _ if is_temporary && !state.is_over() => {
                     state.locks.repeat(node, *report);
                     repeats = true;
                 }
+                // The lock was lost, so the record is available anyway.
+                (Kind::HandBack, _) => {}
                 _ => {
                     state.counts.late += jobs;
                     let (index, first, last) = (report.partition.1, report.first, report.last);
@@ -300,7 +326,10 @@ impl Inner {
         state.counts.late += lost;
         state.is_stale |= is_stale;
         state.demand.answered(node, false);
+        state.fetching.remove(&node);
+        state.reporting.remove(&node);
         drop(state);
+        self.confirmed.notify_waiters();
         self.wake_tasks();
     }
 }

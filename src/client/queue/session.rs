@@ -91,7 +91,9 @@ impl Session {
             listed.entry(report.partition).or_default().push(acknowledge::AcknowledgementBatch {
                 first_offset: report.first,
                 last_offset: report.last,
-                acknowledge_types: vec![report.kind as i8],
+                acknowledge_types: vec![report.kind.code()],
+                is_handed_back: report.kind == Kind::HandBack,
+                is_dead_letter: report.kind == Kind::DeadLetter,
             });
         }
         let partition = |(partition_index, acknowledgement_batches)| acknowledge::AcknowledgePartition {

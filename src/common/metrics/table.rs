@@ -203,11 +203,11 @@ metrics! {
     GroupState Gauge "strandline_consumergroup_state" [consumergroup state]
         "1 for the current state of the group.";
     CommittedOffset Gauge "kafka_consumergroup_current_offset" [consumergroup topic partition]
-        "The committed offset.";
+        "The committed offset; for a share group the first offset that is not done.";
     CommittedOffsets Gauge "kafka_consumergroup_current_offset_sum" [consumergroup topic]
         "The sum of the committed offsets of the topic's partitions.";
     Lag Gauge "kafka_consumergroup_lag" [consumergroup topic partition]
-        "Number of offsets after the committed one: records, and markers of transactions.";
+        "Number of offsets after the committed one: records, and markers of transactions. For a share group only those that are not done.";
     LagSum Gauge "kafka_consumergroup_lag_sum" [consumergroup topic]
         "Number of offsets after the committed ones, for all partitions of the topic.";
     LagSeconds Gauge "kafka_consumergroup_lag_seconds" [consumergroup topic partition]
@@ -216,6 +216,10 @@ metrics! {
         "Groups that this broker coordinates.";
     GroupOffsets Gauge "kafka_coordinator_group_groupmetadatamanager_numoffsets" []
         "Committed offsets of the groups that this broker coordinates.";
+    ShareLocked Gauge "strandline_sharegroup_locked" [consumergroup topic partition]
+        "Number of records that members of the share group have locked. The partition's leader reports it.";
+    ShareGivenUp Counter "strandline_sharegroup_given_up" [consumergroup topic partition]
+        "Records that the share group has given up: rejected, delivered too often, or written to a dead-letter topic.";
 
     // Clients that push their metrics to this broker.
     ClientInstances Gauge "kafka_server_client_metrics_instance_count" []

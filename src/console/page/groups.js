@@ -136,6 +136,22 @@ export function showGroup(place, { name, parameters, signal }) {
       column("Client", (row) => row.client_id, "data"),
     ],
   });
+  const jobs = table({
+    label: "Partitions",
+    id: (row) => `${row.topic}-${row.partition}`,
+    columns: [
+      column("Topic", (row) => h("a", { href: named("#/topics", row.topic) }, row.topic), "name"),
+      column("Partition", (row) => row.partition),
+      column("Start", (row) => number(row.committed), "number", "The first offset that is not done"),
+      column("End", (row) => number(row.end), "number", "The offset after the last record"),
+      column("Lag", (row) => number(row.lag), "number", "Jobs that are not done"),
+      column("Waiting", (row) => number(row.jobs?.waiting ?? null), "number", "Jobs that wait for a member"),
+      column("Locked", (row) => number(row.jobs?.locked ?? null), "number", "Jobs that members have"),
+      column("Given up", (row) => number(row.jobs?.given_up ?? null), "number", "Since the partition's leader started"),
+      column("Behind", (row) => duration(row.behind), "number", "How much older the next job is than the newest one"),
+    ],
+  });
+  const partitions = h("div", { class: "scroll" }, offsets.element);
   const members = table({
     label: "Members",
     id: (member) => member.id,
@@ -154,7 +170,7 @@ export function showGroup(place, { name, parameters, signal }) {
     heads[0],
     h("div", { class: "scroll" }, members.element),
     heads[1],
-    h("div", { class: "scroll" }, offsets.element),
+    partitions,
     pages,
   );
   async function load() {
@@ -170,12 +186,16 @@ export function showGroup(place, { name, parameters, signal }) {
         counted(group.members.length, "member"),
         group.protocol && `assigned by ${group.protocol}`,
         h("strong", { class: "lag" }, `${counted(group.lag, "record")} behind`),
+        typeof group.jobs?.waiting === "number" &&
+          `${number(group.jobs.waiting)} waiting, ${number(group.jobs.locked)} locked, ${number(group.jobs.given_up)} given up`,
         group.lag > 0 && group.behind !== null && `${duration(group.behind)} behind the newest record`,
       ];
       facts.replaceChildren(...known.filter(Boolean).map((part) => h("span", null, part)));
       drawing.replaceChildren(chart(points, Math.max(drawing.clientWidth, 300)));
       members.show(group.members);
-      offsets.show(group.partitions.rows);
+      const shown = group.jobs ? jobs : offsets;
+      if (partitions.firstChild !== shown.element) partitions.replaceChildren(shown.element);
+      shown.show(group.partitions.rows);
       heads[0].hidden = !group.members.length;
       heads[1].hidden = !group.partitions.total;
       fill(pages, pager(group.partitions.total, page, (page) => address(named("#/groups", name), { ...current, page })));

@@ -5,6 +5,7 @@
 //! ```text
 //!  1  the lag (KIP-1226)
 //! ```
+//! Tags from 10000 on are Strandline's own. Other brokers skip them.
 
 use crate::common::ids::Uuid;
 use crate::protocol::{ErrorCode, Str, message};
@@ -19,6 +20,8 @@ message! {
     DescribeShareGroupOffsetsRequestGroup {
         group_id: Str,
         topics: Option<Vec<DescribeShareGroupOffsetsRequestTopic>>,
+        /// Whether the request is for the leader of the partitions, which returns `locked` and `given_up` only.
+        is_for_leader: bool [1+] tag 10000 ignorable,
     }
 
     /// Partitions of one topic.
@@ -58,5 +61,9 @@ message! {
         lag: i64 [1+] ignorable = -1,
         error_code: ErrorCode,
         error_message: Option<Str>,
+        /// The number of records that members have locked; -1 if unknown.
+        locked: i64 [1+] tag 10000 ignorable = -1,
+        /// The number of records that the group has given up on this broker since it started; -1 if unknown.
+        given_up: i64 [1+] tag 10001 ignorable = -1,
     }
 }

@@ -5,6 +5,7 @@
 //! ```text
 //!  2  renewal of locks (KIP-1222)
 //! ```
+//! Tags from 10000 on are Strandline's own. Other brokers skip them.
 
 use crate::common::ids::Uuid;
 use crate::protocol::{ErrorCode, Str, message};
@@ -38,6 +39,10 @@ message! {
         last_offset: i64,
         /// One type for all records or one for each: 0 there is no record, 1 accept, 2 release, 3 reject, 4 renew.
         acknowledge_types: Vec<i8>,
+        /// With a release: the member stops, or never began with these records, so the delivery does not count.
+        is_handed_back: bool [1+] tag 10000 ignorable,
+        /// With an accept: the member has written these records to a dead-letter topic, so they count as given up.
+        is_dead_letter: bool [1+] tag 10001 ignorable,
     }
 
     /// The results.

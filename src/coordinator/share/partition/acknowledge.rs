@@ -22,6 +22,10 @@ pub enum Decision {
     Reject,
     /// The member needs more time.
     Renew,
+    /// It may be delivered again, and this delivery does not count: the member stops, or never began with it.
+    HandBack,
+    /// The member has written it to a dead-letter topic of its own.
+    DeadLetter,
 }
 
 impl Decision {
@@ -105,7 +109,17 @@ impl SharePartition {
                 // Retention has deleted these records.
                 continue;
             }
+            if matches!(decision, Decision::Reject | Decision::DeadLetter) {
+                self.given_up += last - first + 1;
+            }
             let state = match decision {
+                Decision::HandBack => {
+                    // The stored count is that of the delivery before, so it does not decrease.
+                    self.records.change(first, last, |run| run.value.count -= 1);
+                    self.make_available(first, last);
+                    has_changes = true;
+                    continue;
+                }
                 Decision::Renew => {
                     self.renew(first, last, now);
                     continue;
@@ -115,7 +129,7 @@ impl SharePartition {
                     has_changes = true;
                     continue;
                 }
-                Decision::Accept => RecordState::Acknowledged,
+                Decision::Accept | Decision::DeadLetter => RecordState::Acknowledged,
                 Decision::Reject if self.rules.has_dead_letters => RecordState::Archiving,
                 Decision::Reject | Decision::Gap => RecordState::Archived,
             };
@@ -133,6 +147,17 @@ impl SharePartition {
         }
         self.write_next(&mut step);
         step
+    }
+
+    /// Returns how many records members have locked.
+    pub fn locked(&self) -> i64 {
+        let locked = self.records.from(self.start).filter(|run| matches!(run.value.state, InFlightState::Acquired(_)));
+        locked.map(|run| run.last - run.first + 1).sum()
+    }
+
+    /// Returns how many records were given up since the last call.
+    pub fn take_given_up(&mut self) -> i64 {
+        std::mem::take(&mut self.given_up)
     }
 
     /// Checks that a member has locked all records that it acknowledges. Records before the start offset do not matter.

@@ -17,7 +17,7 @@
 //!
 //! **A released record keeps its delivery count.** A record that no member can process is thus given up after some deliveries.
 //! Records near that limit are delivered in ever smaller groups and at last alone, so that one of them does not take its
-//! neighbours with it.
+//! neighbours with it. Only a record that its member hands back gets its delivery back.
 //!
 //! The start offset is the first offset that is not done. It moves on when the records before it are done.
 //!
@@ -134,6 +134,8 @@ pub struct SharePartition {
     records: Runs<Record>,
     /// How many of them are done.
     done: i64,
+    /// How many records were given up since [`SharePartition::take_given_up`].
+    given_up: i64,
     /// No record before this offset is available.
     first_available: Offset,
     /// No lock ends before this time.
@@ -159,6 +161,7 @@ impl SharePartition {
             end: start,
             records: Runs::default(),
             done: 0,
+            given_up: 0,
             first_available: start,
             next_timeout: Timestamp::MAX,
             writes: Writes::stored(start),
@@ -280,6 +283,7 @@ impl SharePartition {
         self.records.change(first, last, |run| {
             run.value.state = match &run.value.state {
                 InFlightState::Acquired(lock) if run.value.count >= limit => {
+                    self.given_up += run.last - run.first + 1;
                     InFlightState::Deciding(lock.clone(), given_up)
                 }
                 _ => InFlightState::Available,

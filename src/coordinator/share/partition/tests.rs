@@ -117,6 +117,21 @@ fn a_released_record_keeps_its_count_until_it_is_given_up() {
 }
 
 #[test]
+fn a_record_that_is_handed_back_keeps_its_deliveries() {
+    let mut story = Story::new(rules(), &[(0, 0)]);
+    for count in 1..=5 {
+        for _ in 0..10 {
+            assert_eq!(story.acquire("a", ANY), [(0, 0, count)]);
+            story.acknowledge(0, "a", &[one(0, 0, Decision::HandBack)]);
+        }
+        assert_eq!((story.partition.locked(), story.partition.take_given_up()), (0, 0));
+        assert_eq!((story.acquire("a", ANY), story.partition.locked()), (vec![(0, 0, count)], 1));
+        story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
+    }
+    assert_eq!((story.partition.start(), story.partition.take_given_up()), (1, 1));
+}
+
+#[test]
 fn a_bad_record_does_not_take_its_neighbours_with_it() {
     let mut story = Story::new(rules(), &[(0, 99)]);
     let (mut accepted, bad) = (BTreeSet::new(), 42);

@@ -1,0 +1,49 @@
+//! How many records of a share partition are locked, and how many were given up.
+//!
+//! Kafka's stored state has neither number. The leader counts in memory, so the second one begins at 0 when it restarts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+
+use super::SharePartitions;
+use crate::common::metrics::samples::Samples;
+use crate::common::metrics::table::Metric;
+use crate::coordinator::share::ShareKey;
+
+/// The records that groups have given up on this broker. The counts remain while no member reads.
+#[derive(Debug, Default)]
+pub(super) struct GivenUp(Mutex<BTreeMap<ShareKey, i64>>);
+
+impl GivenUp {
+    pub(super) fn add(&self, key: &ShareKey, records: i64) {
+        if records > 0 {
+            *self.0.lock().entry(key.clone()).or_default() += records;
+        }
+    }
+}
+
+impl SharePartitions {
+    /// Returns how many records of a share partition are locked, and how many were given up.
+    pub(in crate::broker) fn counts(&self, key: &ShareKey) -> (i64, i64) {
+        let locked = self.loaded(key).map_or(0, |led| led.locked());
+        (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
+    }
+
+    /// Adds the counts of all share partitions, and forgets those of deleted topics.
+    pub(in crate::broker) fn add_metrics(&self, samples: &mut Samples) {
+        let mut keys: BTreeSet<ShareKey> = self.led.lock().keys().cloned().collect();
+        keys.extend(self.given_up.0.lock().keys().cloned());
+        for key in keys {
+            let topic = self.partitions.metadata.read(|image| Some(image.topic_by_id(key.topic_id)?.name.clone()));
+            let Some(topic) = topic else {
+                self.given_up.0.lock().remove(&key);
+                continue;
+            };
+            let (locked, given_up) = self.counts(&key);
+            let labels: [&str; 3] = [&key.group_id, &topic, &key.partition.to_string()];
+            samples.add(Metric::ShareLocked, &labels, locked);
+            samples.add(Metric::ShareGivenUp, &labels, given_up);
+        }
+    }
+}
