@@ -249,15 +249,20 @@ def group(group: GroupDescription) -> str:
 def group_lag(group: Group) -> str:
     """Show a group's committed offset, lag and member for each partition."""
     try:
-        described, lag = in_time(lambda: (group.describe(), group.lag()))
+        described, lag, jobs = in_time(group._look)
     except KafkaError as error:
         return _page(f"Group '{group.group_id}': {error}", (), ())
+    sentence = group._sentence(described, lag, jobs)
+    if jobs is not None:
+        counts = [
+            (*name, *_place(lag[name]), *("" if n is None else n for n in jobs[name][2:])) for name in sorted(jobs)
+        ]
+        return _page(sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
     members = described.members
     readers = {name: member.client_id for member in members for name in member.assignment}
     rows = [
         (name.topic, name.partition, *_place(lag.get(name)), readers.get(name, "")) for name in sorted({*lag, *readers})
     ]
-    sentence = group._sentence(described, lag)
     return _page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
 
 

@@ -1,162 +1,132 @@
-"""`Queue.run` and `AsyncQueue.run`: the workers of a queue, and what becomes of a job after its handler."""
+"""`Queue.run` and `AsyncQueue.run`: the workers of a queue, and what becomes of a job after its handler.
+
+The native queue has the lock of each job until it is decided, and hands all others back at the end.
+
+A job that kills the process cannot be noticed, but it loses a delivery each time. With half of its deliveries gone it
+runs alone, so that other jobs lose none with it. With its last delivery it goes to the dead-letter topic without a try,
+because the group would give it up after another crash.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from typing import TYPE_CHECKING, Any, NamedTuple
+import threading
+import time
+from typing import TYPE_CHECKING
 
-from strandline._crew import Rules, Tasks, Threads, Worked, terminable
-from strandline._progress import counted
+from strandline._control import TICK, Control
+from strandline._runner import Runner
+from strandline._strandline import Job
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from strandline._strandline import AsyncProducer, Job, Message, Producer
-    from strandline.queue import AsyncQueue, Queue
-    from strandline.scan import Progress
+    from strandline._pool import Rules
+    from strandline._strandline import NativeQueue
 
 LOG = logging.getLogger("strandline")
-# The longest text of an error in a dead letter.
-LONGEST = 1000
 
 
-class Tries(NamedTuple):
-    """How many workers there are, and how often they try a job again."""
+class JobRunner(Runner[Job]):
+    """One call of `run`."""
 
-    workers: int
-    retries: int
-    backoff: float
+    def __init__(self, native: NativeQueue, rules: Rules, *, is_async: bool) -> None:
+        """Check the arguments."""
+        super().__init__(rules, Control(native.stop), is_async=is_async)
+        self.native = native
+        self.group_id = native.names[1]
+        self.has_begun = False
+        # Set when no job is in work any more.
+        self.ended = threading.Event()
 
+    async def feed(self) -> None:
+        """Give the pool jobs until the queue is idle, and they are done."""
+        native, pool, control = self.native, self.pool, self.control
+        self.has_begun = True
+        native.begin_run(self.dead_letters is not None)
+        while not control.is_stopping:
+            if pool.is_full():
+                if not await pool.wait(pool.has_room):
+                    await self._rescue()
+            elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
+                break
+            elif job._is_last and self.dead_letters is not None:
+                await self._give_up_untried(job)
+            else:
+                pool.add(job, alone=job._is_suspect)
+        while not native.ended and not await pool.wait(pool.is_idle):
+            await self._rescue()
 
-def run(
-    queue: Queue, handler: Callable[[Job], object], tries: Tries, dead_letter: str | None, progress: Progress
-) -> Worked:
-    """See `Queue.run`."""
-    native = queue._native
-    producer = native.producer() if dead_letter is not None else None
-    with terminable():
-        try:
-            if producer is not None and dead_letter is not None:
-                # A missing topic is noticed here, and not after the first failed job.
-                producer.partitions_for(dead_letter)
-            with counted(progress, ", ".join(queue.topics), "jobs") as report:
-                rules = Rules(tries.workers, tries.workers, tries.retries, tries.backoff, report)
-                return _feed(queue, Threads(rules, handler, _Ending(queue, dead_letter, producer)))
-        finally:
-            native.close()
-            if producer is not None:
-                producer.close()
+    async def drain(self) -> None:
+        """Wait for the tries that have begun."""
+        while not await self.pool.wait(self.pool.is_idle):
+            await self._rescue()
+        await self._rescue()
 
+    def detach(self) -> None:
+        """Hand the jobs back that are not decided."""
+        self.native.hand_back()
+        self.ended.set()
 
-def _feed(queue: Queue, crew: Threads[Job]) -> Worked:
-    native = queue._native
-    try:
-        while (job := native.next(None)) is not None:
-            crew.add(job)
-            crew.wait()
-        if not native.ended:
-            crew.wait(empty=True)
-    except KeyboardInterrupt:
-        LOG.info("%r ends after the jobs in work", queue)
-    finally:
-        crew.stop()
-    return crew.worked
+    async def close(self) -> None:
+        """Close the queue."""
+        self.detach()
+        if self.pool.is_async:
+            await self.native.close_later()
+        else:
+            self.native.close()
 
+    async def wait_later(self, seconds: float) -> None:
+        """Wait until no job is in work any more, in any event loop."""
+        deadline = time.monotonic() + seconds
+        while not self.ended.is_set() and time.monotonic() < deadline:
+            await asyncio.sleep(TICK / 10)
 
-async def run_later(
-    queue: AsyncQueue,
-    handler: Callable[[Job], Awaitable[object]],
-    tries: Tries,
-    dead_letter: str | None,
-    progress: Progress,
-) -> Worked:
-    """See `AsyncQueue.run`."""
-    native = queue._native
-    producer = native.producer_later() if dead_letter is not None else None
-    try:
-        if producer is not None and dead_letter is not None:
-            await producer.partitions_for(dead_letter)
-        with counted(progress, ", ".join(queue.topics), "jobs") as report:
-            rules = Rules(tries.workers, tries.workers, tries.retries, tries.backoff, report)
-            crew = Tasks(rules, handler, _AsyncEnding(queue, dead_letter, producer))
-            is_over = False
-            try:
-                while (job := await native.next_later(None)) is not None:
-                    crew.add(job)
-                    await crew.wait()
-                if not native.ended:
-                    await crew.wait(empty=True)
-                is_over = True
-            finally:
-                await crew.stop(cancel=not is_over)
-            return crew.worked
-    finally:
-        await native.close_later()
-        if producer is not None:
-            await producer.close()
+    async def _rescue(self) -> None:
+        """Write the dead letters of jobs that were locked ahead with their last delivery."""
+        while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
+            await self._give_up_untried(job)
 
+    async def _give_up_untried(self, job: Job) -> None:
+        reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
+        await self._write_letter(job, reason)
+        LOG.warning("%s-%s at offset %s is given up, because it was %s", job.topic, job.partition, job.offset, reason)
+        self.pool.count_failed()
 
-def letter(topic: str, message: Message, group_id: str, deliveries: int, error: Exception) -> dict[str, Any]:
-    """Return the arguments of `Producer.send` for a message that was given up: it says where it came from, and why."""
-    reasons = {
-        "topic": message.topic,
-        "partition": str(message.partition),
-        "offset": str(message.offset),
-        "group": group_id,
-        "delivery.count": str(deliveries),
-        "message": repr(error)[:LONGEST],
-    }
-    headers = [*message.headers, *((f"__dlq.errors.{name}", text) for name, text in reasons.items())]
-    return {"topic": topic, "key": message.key, "value": message.value, "headers": headers}
+    async def _write_letter(self, job: Job, reason: Exception | str) -> None:
+        if self.dead_letters is not None:
+            await self.dead_letters.write(job, self.group_id, job.deliveries, reason)
+            job._dead_lettered()
 
-
-class _Ending:
-    """Decides about jobs after their handler."""
-
-    def __init__(self, queue: Queue, dead_letter: str | None, producer: Producer | None) -> None:
-        self.group_id = queue.group_id
-        self.dead_letter = dead_letter
-        self.producer = producer
-
-    def is_over(self, job: Job) -> bool:
+    def is_decided(self, job: Job) -> bool:
+        """Return whether the handler has accepted, released or rejected the job."""
         return job.decided
 
-    def done(self, job: Job) -> None:
-        if not job.decided:
-            job.accept()
-
-    def given_up(self, job: Job, error: Exception, _tries: int) -> None:
-        if self.producer is None or self.dead_letter is None:
-            _give_up(job, error)
-            return
-        self.producer.send(**letter(self.dead_letter, job, self.group_id, job.deliveries, error)).result()
+    def finish(self, job: Job) -> bool:
+        """Accept a job, unless its handler has decided. Returns `False` if a rejected job needs its dead letter."""
+        if job.decided:
+            return not job._awaits_letter
         job.accept()
+        return True
 
-
-class _AsyncEnding:
-    """Decides about jobs after their handler, for asyncio."""
-
-    def __init__(self, queue: AsyncQueue, dead_letter: str | None, producer: AsyncProducer | None) -> None:
-        self.group_id = queue.group_id
-        self.dead_letter = dead_letter
-        self.producer = producer
-
-    def is_over(self, job: Job) -> bool:
-        return job.decided
-
-    async def done(self, job: Job) -> None:
-        if not job.decided:
-            job.accept()
-
-    async def given_up(self, job: Job, error: Exception, _tries: int) -> None:
-        if self.producer is None or self.dead_letter is None:
-            _give_up(job, error)
+    async def give_up(self, job: Job, error: Exception | None, _tries: int) -> None:
+        """Write the dead letter of a job, or reject it if there is no topic for that."""
+        if job.decided and not job._awaits_letter:
             return
-        await self.producer.send(**letter(self.dead_letter, job, self.group_id, job.deliveries, error))
-        job.accept()
+        if self.dead_letters is not None:
+            await self._write_letter(job, "rejected by its handler" if error is None else error)
+            return
+        job.reject()
+        place = f"{job.topic}-{job.partition} at offset {job.offset}"
+        LOG.warning("%s is given up, because its last try failed", place, exc_info=error)
 
+    def crashed(self, job: Job) -> None:
+        """Release a job whose handler has ended the work, so that it loses a delivery as with a crash."""
+        if not job.decided:
+            job.release()
 
-def _give_up(job: Job, error: Exception) -> None:
-    job.reject()
-    place = f"{job.topic}-{job.partition} at offset {job.offset}"
-    LOG.warning("%s is given up, because its last try failed", place, exc_info=error)
+    async def isolate(self) -> None:
+        """Wait until the brokers know which jobs are done."""
+        if self.pool.is_async:
+            await self.native.flush_later()
+        else:
+            self.native.flush()

@@ -1,92 +1,249 @@
-"""`Consumer.process` and `AsyncConsumer.process`: a group's messages side by side, with offsets that are right."""
+"""`Consumer.process` and `AsyncConsumer.process`: a group's messages side by side, with offsets that are right.
+
+The loop polls even while it takes no messages, so that the member stays in its group. While it runs, the consumer
+commits nothing but the offsets of the `Ledger`.
+"""
 
 from __future__ import annotations
 
+import inspect
 import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from strandline._crew import Rules, Tasks, Threads, Worked, terminable
-from strandline._jobs import letter
-from strandline._plan import Marks
-from strandline._progress import counted
-from strandline.types import CommittedOffset, TopicPartition
+from strandline import errors
+from strandline._control import CURRENT, TICK, Control, complete
+from strandline._ledger import Ledger, listed
+from strandline._pool import Rules
+from strandline._runner import Runner
+from strandline._strandline import AsyncConsumer, Message
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Hashable
+    from collections.abc import Callable, Hashable
     from typing import Literal, TypeAlias
 
-    from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Message, Producer
+    from strandline._pool import Worked
+    from strandline._strandline import Consumer
     from strandline.scan import Progress
+    from strandline.types import CommittedOffset, TopicPartition
 
     _Order: TypeAlias = Literal["key", "partition", "none"]
+    _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
 
 LOG = logging.getLogger("strandline")
-# How many messages may wait for a worker, so that there is work for all of them even if many have the same key.
-AHEAD = 1000
 # How often offsets are committed, in seconds.
 INTERVAL = 1.0
-# How long a poll waits at most, in seconds.
-POLL = 0.5
+# How long the last commit is repeated while the group rebalances, in seconds.
+PATIENCE = 30.0
+# The errors of a commit during a rebalance, or after the group has removed the member.
+REBALANCING = (
+    errors.RebalanceInProgressError,
+    errors.IllegalGenerationError,
+    errors.UnknownMemberIdError,
+    errors.FencedMemberEpochError,
+    errors.StaleMemberEpochError,
+)
 
 
-class _Work:
-    """What both kinds of consumers have: how far each partition is, and the callbacks for rebalances."""
+class Processor(Runner[Message]):
+    """One call of `process`. The consumer calls `rebalanced`, `offsets` and `close_requested`."""
 
-    def __init__(self, consumer: Consumer | AsyncConsumer, order: _Order, dead_letter: str | None) -> None:
+    # There should be work for all workers even if many messages have the same key.
+    ahead = 1000
+
+    def __init__(self, consumer: Consumer | AsyncConsumer, rules: Rules, order: _Order) -> None:
+        """Check the arguments."""
         if order not in ("key", "partition", "none"):
             sentence = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
             raise ValueError(sentence)
+        super().__init__(rules, Control(), is_async=isinstance(consumer, AsyncConsumer))
+        self.consumer = consumer
         self.order = order
-        self.dead_letter = dead_letter
-        self.marks = Marks()
-        self.group_id = consumer._group_id
-        # The consumer itself would commit what it has returned.
-        self.interval = consumer._auto_commit(None)
+        self.ledger = Ledger()
+        self.group_id: str | None = None
+        self.committed: dict[TopicPartition, CommittedOffset] = {}
         self.next_commit = time.monotonic() + INTERVAL
+        self.has_begun = False
+        self.closes = False
 
-    def lane(self, message: Message) -> Hashable:
+    async def feed(self) -> None:
+        """Give the pool all messages, until the consumer is at its end and they are done."""
+        pool, ledger = self.pool, self.ledger
+        self.group_id = self.consumer._begin_processing(self)
+        self.has_begun = True
+        while not self.control.is_stopping:
+            if ledger.inbox or pool.is_full():
+                await self._wait(pool.has_room)
+            elif await pool.result(self.consumer._poll(ledger.inbox, TICK)):
+                if pool.is_idle():
+                    return
+                await self._wait(pool.is_idle)
+            await self._admit()
+            await self._commit_if_due()
+
+    async def drain(self) -> None:
+        """Wait for the tries that have begun, and commit."""
+        if not self.has_begun:
+            return
+        while not await self.pool.wait(self.pool.is_idle):
+            try:
+                await self._take_part()
+                await self._commit_if_due()
+            except Exception as wrong:  # the caller raises it, after the handlers have ended
+                self.fail(wrong)
+        deadline = time.monotonic() + PATIENCE
+        while error := await self._commit():
+            if self.control.is_abandoned or not isinstance(error, REBALANCING) or time.monotonic() > deadline:
+                raise error
+            await self._wait(lambda: False)
+        await self._keep_lists()
+
+    def fail(self, error: BaseException) -> None:
+        """Stop because of an error. It is none if `close` has not waited any longer."""
+        if not (self.closes and isinstance(error, errors.ClosedError)):
+            super().fail(error)
+
+    def detach(self) -> None:
+        """Let the consumer continue with the first message that is not done."""
+        self.consumer._end_processing(self, self.ledger.positions())
+
+    async def close(self) -> None:
+        """Close the consumer if that was requested meanwhile."""
+        if self.closes:
+            await self.pool.result(self.consumer.close())
+
+    def close_requested(self) -> bool:
+        """Stop, and close the consumer afterwards. Returns whether the caller can wait for that."""
+        self.closes = True
+        self.control.stop()
+        return not self.control.is_inside
+
+    def offsets(self) -> dict[TopicPartition, CommittedOffset]:
+        """Return the offsets for `commit()` without arguments."""
+        return self.ledger.offsets()
+
+    def rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> object:
+        """Handle a change of the assignment, and call the user's callback. Returns an awaitable for asyncio."""
+        handling = self._rebalanced(change, partitions, callback)
+        return handling if self.pool.is_async else complete(handling)
+
+    async def _rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> None:
+        if change == "assigned":
+            await self._call(callback, partitions)
+            return
+        pool, names = self.pool, set(partitions)
+        pool.drop(lambda message: (message.topic, message.partition) in names)
+        while not await pool.wait(lambda: not any(task.is_dropped for task in pool.schedule.running)):
+            if self.control.is_abandoned or pool.is_idle():
+                break
+        # The consumer has these partitions until its next poll, and commits their positions if it is closed before.
+        self.consumer._rewind({name: offset for name, offset in self.ledger.positions().items() if name in names})
+        try:
+            if change == "revoked" and (error := await self._commit()):
+                LOG.warning("could not commit before partitions were revoked, so messages are repeated: %s", error)
+            await self._call(callback, partitions)
+        finally:
+            self.ledger.forget(names)
+            self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
+
+    async def _call(self, callback: Any, partitions: list[TopicPartition]) -> None:
+        """Call the user's callback, in the thread or the task that has called `process`."""
+        if callback is None:
+            return
+        if self.supervisor is not None:
+            self.supervisor.relay(lambda: callback(partitions))
+            return
+        token = CURRENT.set(self.control)
+        try:
+            if inspect.isawaitable(returned := callback(partitions)):
+                await returned
+        finally:
+            CURRENT.reset(token)
+
+    async def _wait(self, condition: Callable[[], object]) -> None:
+        await self.pool.wait(condition)
+        await self._take_part()
+
+    async def _take_part(self) -> None:
+        """Poll without taking messages: the group must know that this member is alive, and may rebalance."""
+        await self.pool.result(self.consumer._poll(None, 0.0))
+
+    async def _admit(self) -> None:
+        """Give the pool the messages of the inbox. They stay there if the group's commits cannot be read now."""
+        if new := self.ledger.new_partitions():
+            try:
+                known = await self.pool.result(self.consumer.committed(list(new))) if self.group_id else {}
+            except errors.KafkaError as error:
+                if not error.retriable:
+                    raise
+                LOG.warning("could not read the offsets of group %s, trying again: %s", self.group_id, error)
+                await self._wait(lambda: False)
+                return
+            for partition, first in new.items():
+                self.ledger.begin(partition, first, known.get(partition))
+        for message in self.ledger.admit():
+            self.pool.add(message, self._lane(message))
+
+    def _lane(self, message: Message) -> Hashable:
         if self.order == "partition":
             return message.topic, message.partition
-        if self.order == "key" and message.key is not None:
-            return message.topic, message.key
+        if self.order == "key" and (key := message.key) is not None:
+            return message.topic, key
         return None
 
-    def done_offsets(self, *, now: bool) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offsets to commit, if that is due."""
-        if self.group_id is None or (not now and time.monotonic() < self.next_commit):
-            return {}
-        self.next_commit = time.monotonic() + INTERVAL
-        return {TopicPartition(*place): offset for place, offset in self.marks.take().items()}
+    async def _keep_lists(self) -> None:
+        """Commit the lists of partitions without a message so far again. Otherwise `close` would erase them."""
+        unread = [name for name in self.consumer.assignment() if name not in self.ledger] if self.group_id else []
+        if unread and not self.control.is_abandoned:
+            for name, known in (await self.pool.result(self.consumer.committed(unread))).items():
+                if listed(known):
+                    self.ledger.begin(name, known.offset, known)
+            await self._commit()
 
-    def new_partitions(self, messages: list[Message]) -> dict[TopicPartition, int]:
-        """Return the partitions that begin with these messages, and the offset of the first message of each."""
-        first: dict[TopicPartition, int] = {}
-        for message in messages:
-            if not self.marks.knows((message.topic, message.partition)):
-                first.setdefault(TopicPartition(message.topic, message.partition), message.offset)
-        return first
+    async def _commit_if_due(self) -> None:
+        if time.monotonic() >= self.next_commit:
+            error = await self._commit()
+            self.next_commit = time.monotonic() + INTERVAL
+            if error is not None:
+                LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
-    def begin(self, new: dict[TopicPartition, int], committed: dict[TopicPartition, CommittedOffset]) -> None:
-        """Begin with partitions after the group's last commits, unless the consumer has gone back before them."""
-        for partition, first in new.items():
-            known = committed.get(partition)
-            is_next = known is not None and known.offset <= first
-            self.marks.begin((partition.topic, partition.partition), known if is_next else None)
+    async def _commit(self) -> errors.KafkaError | None:
+        """Commit what is done. Returns the error if a later commit may succeed."""
+        offsets = {name: new for name, new in self.ledger.offsets().items() if new != self.committed.get(name)}
+        if self.group_id is None or not offsets:
+            return None
+        try:
+            try:
+                await self.pool.result(self.consumer.commit(offsets))
+            except errors.OffsetMetadataTooLargeError as error:
+                LOG.warning("a restart repeats the messages after the first one that is not done: %s", error)
+                plain = {name: offset._replace(metadata="") for name, offset in offsets.items()}
+                await self.pool.result(self.consumer.commit(plain))
+        except errors.KafkaError as error:
+            if not error.retriable and not isinstance(error, REBALANCING):
+                raise
+            return error
+        self.committed.update(offsets)
+        return None
 
-    def end(self, consumer: Consumer | AsyncConsumer) -> None:
-        """Let the consumer go on with the first message that is not done."""
-        assigned = consumer.assignment()
-        for (topic, partition), offset in self.marks.left().items():
-            if (topic, partition) in assigned:
-                consumer.seek((topic, partition), offset)
-        consumer._auto_commit(self.interval)
+    def is_decided(self, _message: Message) -> bool:
+        """Return `False`: only jobs are decided by their handlers."""
+        return False
 
-    def letter(self, message: Message, error: Exception, tries: int) -> dict[str, Any]:
-        """Return the dead letter of a message, or raise the error if there is no topic for it."""
-        if self.dead_letter is None:
+    def finish(self, message: Message) -> bool:
+        """Note that a message is done."""
+        self.ledger.finish(message)
+        return True
+
+    async def give_up(self, message: Message, error: Exception, tries: int) -> None:
+        """Write the dead letter of a message, or raise the error if there is no topic for it."""
+        if self.dead_letters is None:
             raise error
-        return letter(self.dead_letter, message, self.group_id or "", tries, error)
+        await self.dead_letters.write(message, self.group_id or "", tries, error)
+        self.ledger.finish(message)
+
+    def crashed(self, _message: Message) -> None:
+        """Do nothing: the next start begins with the message."""
 
 
 def process(
@@ -101,103 +258,13 @@ def process(
     progress: Progress,
 ) -> Worked:
     """See `Consumer.process`."""
-    rules = Rules(workers, AHEAD + workers, retries, backoff, None)
-    rules.check()
-    work = _Work(consumer, order, dead_letter)
-    # A consumer with an end looks it up now.
-    iter(consumer)
-    producer = consumer._producer() if dead_letter is not None else None
-    assign, revoke, lost = callbacks = consumer._callbacks()
-    with terminable():
-        try:
-            if producer is not None and dead_letter is not None:
-                producer.partitions_for(dead_letter)
-            with counted(progress, "messages", "messages") as report:
-                crew = Threads(rules._replace(report=report), handler, _Ending(work, producer))
-
-                def given_up(partitions: list[TopicPartition], *, is_lost: bool) -> None:
-                    names = {tuple(partition) for partition in partitions}
-                    crew.drop(lambda message: (message.topic, message.partition) in names)
-                    if not is_lost:
-                        commit(consumer, work, now=True)
-                    work.marks.forget(names)  # type: ignore[arg-type]
-                    callback = (lost or revoke) if is_lost else revoke
-                    if callback is not None:
-                        callback(partitions)
-
-                consumer._set_callbacks(
-                    assign,
-                    lambda partitions: given_up(partitions, is_lost=False),
-                    lambda partitions: given_up(partitions, is_lost=True),
-                )
-                try:
-                    _feed(consumer, crew, work)
-                except KeyboardInterrupt:
-                    LOG.info("%r ends after the messages in work", consumer)
-                finally:
-                    crew.stop()
-                    commit(consumer, work, now=True)
-                    work.end(consumer)
-                return crew.worked
-        finally:
-            consumer._set_callbacks(*callbacks)
-            if producer is not None:
-                producer.close()
-
-
-def _feed(consumer: Consumer, crew: Threads[Message], work: _Work) -> None:
-    """Give the crew all messages, until the consumer is at its end."""
-    while True:
-        has_room = crew.wait(timeout=POLL)
-        # A full crew needs no messages, but the group must know that this member is alive.
-        paused = [] if has_room else [name for name in consumer.assignment() if name not in consumer.paused()]
-        consumer.pause(paused)
-        messages = consumer._poll(POLL if has_room else 0.0)
-        consumer.resume([name for name in paused if name in consumer.assignment()])
-        if messages is None:
-            break
-        if new := work.new_partitions(messages):
-            work.begin(new, consumer.committed(list(new)) if work.group_id is not None else {})
-        for message in messages:
-            if work.marks.add(message):
-                crew.add(message, work.lane(message))
-        commit(consumer, work, now=False)
-    while not crew.wait(empty=True, timeout=POLL):
-        # The group must know that this member is alive.
-        consumer._poll(0.0)
-        commit(consumer, work, now=False)
-
-
-def commit(consumer: Consumer, work: _Work, *, now: bool) -> None:
-    """Commit what is done."""
-    offsets = work.done_offsets(now=now)
-    if offsets:
-        consumer.commit(offsets)
-
-
-class _Ending:
-    """Notes what is done, and buries what failed."""
-
-    def __init__(self, work: _Work, producer: Producer | None) -> None:
-        self.work = work
-        self.producer = producer
-
-    def is_over(self, _message: Message) -> bool:
-        return False
-
-    def done(self, message: Message) -> None:
-        self.work.marks.done(message)
-
-    def given_up(self, message: Message, error: Exception, tries: int) -> None:
-        dead = self.work.letter(message, error, tries)
-        if self.producer is not None:
-            self.producer.send(**dead).result()
-        self.work.marks.done(message)
+    processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
+    return processor.run(dead_letter, consumer._producer, progress, "messages", "messages")
 
 
 async def process_later(
     consumer: AsyncConsumer,
-    handler: Callable[[Message], Awaitable[object]],
+    handler: Callable[[Message], object],
     *,
     workers: int,
     order: _Order,
@@ -207,92 +274,5 @@ async def process_later(
     progress: Progress,
 ) -> Worked:
     """See `AsyncConsumer.process`."""
-    rules = Rules(workers, AHEAD + workers, retries, backoff, None)
-    rules.check()
-    work = _Work(consumer, order, dead_letter)
-    aiter(consumer)
-    producer = consumer._producer() if dead_letter is not None else None
-    assign, revoke, lost = callbacks = consumer._callbacks()
-    try:
-        if producer is not None and dead_letter is not None:
-            await producer.partitions_for(dead_letter)
-        with counted(progress, "messages", "messages") as report:
-            crew = Tasks(rules._replace(report=report), handler, _AsyncEnding(work, producer))
-
-            async def given_up(partitions: list[TopicPartition], *, is_lost: bool) -> None:
-                names = {tuple(partition) for partition in partitions}
-                await crew.drop(lambda message: (message.topic, message.partition) in names)
-                if not is_lost:
-                    await commit_later(consumer, work, now=True)
-                work.marks.forget(names)  # type: ignore[arg-type]
-                callback = (lost or revoke) if is_lost else revoke
-                returned = None if callback is None else callback(partitions)
-                if hasattr(returned, "__await__"):
-                    await returned
-
-            consumer._set_callbacks(
-                assign,
-                lambda partitions: given_up(partitions, is_lost=False),
-                lambda partitions: given_up(partitions, is_lost=True),
-            )
-            is_over = False
-            try:
-                await _feed_later(consumer, crew, work)
-                is_over = True
-            finally:
-                await crew.stop(cancel=not is_over)
-                await commit_later(consumer, work, now=True)
-                work.end(consumer)
-            return crew.worked
-    finally:
-        consumer._set_callbacks(*callbacks)
-        if producer is not None:
-            await producer.close()
-
-
-async def _feed_later(consumer: AsyncConsumer, crew: Tasks[Message], work: _Work) -> None:
-    """Give the crew all messages, until the consumer is at its end."""
-    while True:
-        has_room = await crew.wait(timeout=POLL)
-        paused = [] if has_room else [name for name in consumer.assignment() if name not in consumer.paused()]
-        consumer.pause(paused)
-        messages = await consumer._poll(POLL if has_room else 0.0)
-        consumer.resume([name for name in paused if name in consumer.assignment()])
-        if messages is None:
-            break
-        if new := work.new_partitions(messages):
-            work.begin(new, await consumer.committed(list(new)) if work.group_id is not None else {})
-        for message in messages:
-            if work.marks.add(message):
-                crew.add(message, work.lane(message))
-        await commit_later(consumer, work, now=False)
-    while not await crew.wait(empty=True, timeout=POLL):
-        await consumer._poll(0.0)
-        await commit_later(consumer, work, now=False)
-
-
-async def commit_later(consumer: AsyncConsumer, work: _Work, *, now: bool) -> None:
-    """Commit what is done."""
-    offsets = work.done_offsets(now=now)
-    if offsets:
-        await consumer.commit(offsets)
-
-
-class _AsyncEnding:
-    """Notes what is done, and buries what failed, for asyncio."""
-
-    def __init__(self, work: _Work, producer: AsyncProducer | None) -> None:
-        self.work = work
-        self.producer = producer
-
-    def is_over(self, _message: Message) -> bool:
-        return False
-
-    async def done(self, message: Message) -> None:
-        self.work.marks.done(message)
-
-    async def given_up(self, message: Message, error: Exception, tries: int) -> None:
-        dead = self.work.letter(message, error, tries)
-        if self.producer is not None:
-            await self.producer.send(**dead)
-        self.work.marks.done(message)
+    processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
+    return await processor.run_later(dead_letter, consumer._producer, progress, "messages", "messages")

@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar, final
 
 from typing_extensions import Buffer, Self, disjoint_base
 
-from strandline._crew import Worked
+from strandline._pool import Worked
 from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
@@ -32,9 +32,11 @@ from strandline.types import (
     Diagnosis,
     GroupDescription,
     GroupListing,
+    JobCounts,
     LogDir,
     OffsetAndTimestamp,
     Quota,
+    Redriven,
     SentTable,
     TimeSpan,
     TopicDescription,
@@ -2119,7 +2121,7 @@ class _Consumers:
         ----------
         offsets : dict or Message, optional
             A dict from partition to the next offset to read (an `int` or a `CommittedOffset`), or a processed
-            message. By default the offsets after all returned messages.
+            message. By default the offsets after all returned messages; during `process`, after those that are done.
 
         Raises
         ------
@@ -2171,7 +2173,8 @@ class _Consumers:
     def close(self, *args: Any, **kwargs: Any) -> Any:
         """Leave the group and close the consumer; a second call does nothing.
 
-        It first commits the offsets after all returned messages, unless `enable_auto_commit=False`.
+        It first commits the offsets after all returned messages, unless `enable_auto_commit=False`. During `process`
+        it lets the messages in work end, and commits those that are done.
 
         Parameters
         ----------
@@ -2223,6 +2226,13 @@ class Job(Message):
         bool
             As in `accept`.
         """
+    @property
+    def _is_suspect(self) -> bool: ...
+    @property
+    def _is_last(self) -> bool: ...
+    @property
+    def _awaits_letter(self) -> bool: ...
+    def _dead_lettered(self) -> bool: ...
     def renew(self) -> None:
         """Renew the lock now. It is also renewed by itself, long before it ends."""
 
@@ -2315,7 +2325,8 @@ class Consumer(_Consumers):
         """Process the messages in several threads, until the end, `close` or Ctrl-C.
 
         Messages with the same key are processed one after the other. Offsets are committed only up to the first message
-        that is not done, so that a crash repeats some messages and loses none.
+        that is not done, so that a crash repeats some messages and loses none. Ctrl-C, SIGTERM and `close` let the messages
+        in work end, and commit all that is done.
 
         A message is done when `handler` returns. If it raises, the message is tried again later, and those after it in the
         same order wait. After the last try the message is sent to the topic `dead_letter`; without one, the exception is
@@ -2324,7 +2335,7 @@ class Consumer(_Consumers):
         Parameters
         ----------
         handler : function
-            It gets the message.
+            It gets the message. An `async def` is refused with a `TypeError`: use `AsyncConsumer.process`.
         workers : int, default 1
             The number of threads.
         order : {"key", "partition", "none"}, default "key"
@@ -2360,12 +2371,10 @@ class Consumer(_Consumers):
         >>> [number for number in seen if number % 2 == 0]
         [0, 2, 4]
         """
-    def _poll(self, seconds: float) -> list[Message] | None: ...
-    @property
-    def _group_id(self) -> str | None: ...
-    def _auto_commit(self, seconds: float | None) -> float | None: ...
-    def _callbacks(self) -> tuple[_Callback | None, _Callback | None, _Callback | None]: ...
-    def _set_callbacks(self, assign: _Callback | None, revoke: _Callback | None, lost: _Callback | None) -> None: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float) -> bool: ...
+    def _begin_processing(self, processor: object) -> str | None: ...
+    def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
+    def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
     def position(self, partition: _Partition) -> int: ...
     def commit(self, offsets: _Offsets | Message | None = None) -> None: ...
@@ -2453,20 +2462,16 @@ class AsyncConsumer(_Consumers):
         Parameters
         ----------
         handler : async function
-            It gets the message.
+            It gets the message. A plain function is called in the event loop.
         workers : int, default 1
             How many messages are in work at once.
         order, retries, backoff, dead_letter, progress
             As in `Consumer.process`, with the same result and errors.
         """
-    def _poll(self, seconds: float) -> _Later[list[Message] | None]: ...
-    @property
-    def _group_id(self) -> str | None: ...
-    def _auto_commit(self, seconds: float | None) -> float | None: ...
-    def _callbacks(self) -> tuple[_AsyncCallback | None, _AsyncCallback | None, _AsyncCallback | None]: ...
-    def _set_callbacks(
-        self, assign: _AsyncCallback | None, revoke: _AsyncCallback | None, lost: _AsyncCallback | None
-    ) -> None: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float) -> _Later[bool]: ...
+    def _begin_processing(self, processor: object) -> str | None: ...
+    def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
+    def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
     def position(self, partition: _Partition) -> _Later[int]: ...
     def commit(self, offsets: _Offsets | Message | None = None) -> _Later[None]: ...
@@ -3342,6 +3347,39 @@ class _Admins:
         ----------
         partitions : list of TopicPartition
         """
+    def count_jobs(self, *args: Any, **kwargs: Any) -> Any:
+        """Count the jobs of a queue's share group, by partition.
+
+        Parameters
+        ----------
+        group : str
+
+        Returns
+        -------
+        dict of TopicPartition to JobCounts
+
+        Raises
+        ------
+        GroupIdNotFoundError
+            If there is no such share group.
+        """
+    def redrive(self, *args: Any, **kwargs: Any) -> Any:
+        """Send the dead letters of a group back to the partitions that they came from.
+
+        Each letter is sent once: the consumer group `GROUP.redrive` stores how far this has come. The letters stay in
+        their topic. All groups that read the original topic get the records again.
+
+        Parameters
+        ----------
+        group : str
+            The group that gave the records up.
+        dead_letter : str
+            The topic with the letters.
+
+        Returns
+        -------
+        Redriven
+        """
     def count_records(self, *args: Any, **kwargs: Any) -> Any:
         """Count the records between two offsets, by partition.
 
@@ -3551,6 +3589,8 @@ class Admin(_Admins):
     def delete_offsets(self, group: str, partitions: Sequence[_Partition]) -> None: ...
     def earliest_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
     def latest_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
+    def count_jobs(self, group: str) -> dict[TopicPartition, JobCounts]: ...
+    def redrive(self, group: str, dead_letter: str) -> Redriven: ...
     def count_records(self, ranges: _Ranges) -> dict[TopicPartition, int]: ...
     def offsets_for_times(self, timestamps: _Times) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
     def delete_records(
@@ -3707,6 +3747,8 @@ class AsyncAdmin(_Admins):
     def delete_offsets(self, group: str, partitions: Sequence[_Partition]) -> _Later[None]: ...
     def earliest_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
     def latest_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
+    def count_jobs(self, group: str) -> _Later[dict[TopicPartition, JobCounts]]: ...
+    def redrive(self, group: str, dead_letter: str) -> _Later[Redriven]: ...
     def count_records(self, ranges: _Ranges) -> _Later[dict[TopicPartition, int]]: ...
     def offsets_for_times(self, timestamps: _Times) -> _Later[dict[TopicPartition, OffsetAndTimestamp | None]]: ...
     def delete_records(
@@ -3823,14 +3865,24 @@ class NativeQueue:
         """Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none."""
     def next_later(self, timeout: float | None) -> _Later[Job | None]:
         """Like `next`, for asyncio."""
+    def begin_run(self, has_dead_letters: bool) -> None:
+        """Note that `run` begins. The queue is closed when it ends."""
+    def take_last(self) -> Job | None:
+        """Return a job that has arrived with its last delivery, also after `stop`."""
+    def flush(self) -> None:
+        """Wait until the brokers have answered all decisions so far."""
+    def flush_later(self) -> _Later[None]:
+        """Like `flush`, for asyncio."""
+    def hand_back(self) -> None:
+        """Hand all undecided jobs back, so that their deliveries do not count, and return no more."""
     def jobs(self) -> NativeJobs:
         """Return an iterator that accepts each job at the next turn."""
     def jobs_later(self) -> NativeAsyncJobs:
         """Like `jobs`, for asyncio."""
     def producer(self) -> Producer:
-        """Create a producer for the same cluster."""
+        """Create a producer for dead letters."""
     def producer_later(self) -> AsyncProducer:
-        """Create a producer for the same cluster, for asyncio."""
+        """Create a producer for dead letters, for asyncio."""
     def close(self) -> None:
         """Report the finished jobs, release the others and leave the group."""
     def close_later(self) -> _Later[None]:

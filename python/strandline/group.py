@@ -1,4 +1,4 @@
-"""A group by its id: its members, its committed offsets, and its lag.
+"""A group by its id: its members, its committed offsets, its lag, and the jobs of a queue.
 
 >>> import strandline as sl
 >>> with sl.Cluster() as cluster:
@@ -12,15 +12,16 @@ Group 'sum': Empty, 0 members, 1 partition, 3 records behind
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline.errors import KafkaError
+from strandline.errors import GroupIdNotFoundError, KafkaError, UnsupportedVersionError
 
 if TYPE_CHECKING:
     from typing_extensions import disjoint_base
 
     from strandline._strandline import Admin
-    from strandline.types import GroupDescription, TopicPartition
+    from strandline.types import GroupDescription, JobCounts, Redriven, TopicPartition
 else:
 
     def disjoint_base(kind: type) -> type:
@@ -71,8 +72,19 @@ class Group:
         return described
 
     def lag(self) -> dict[TopicPartition, Lag]:
-        """Return its lag for each partition with a committed offset that still exists."""
-        committed = self._admin.list_offsets(self._group_id)
+        """Return its lag for each partition with a committed offset that still exists.
+
+        For the group of a queue, `committed` is the first offset that is not done, and `records` counts the jobs that
+        are not done.
+        """
+        try:
+            committed = self._admin.list_offsets(self._group_id)
+        except GroupIdNotFoundError:
+            # Some brokers answer so for a share group.
+            return self._lag_of(self.jobs())
+        if not committed:
+            with suppress(GroupIdNotFoundError, UnsupportedVersionError):
+                return self._lag_of(self.jobs())
         known = set(self._admin.list_topics(internal=True))
         there = [name for name in committed if name.topic in known]
         ends = self._admin.latest_offsets(there) if there else {}
@@ -80,23 +92,69 @@ class Group:
         records = self._admin.count_records(ranges) if ranges else {}
         return {name: Lag(*ranges[name], records[name]) for name in there}
 
+    def jobs(self) -> dict[TopicPartition, JobCounts]:
+        """Return the waiting, locked and given-up jobs of a queue's group, by partition.
+
+        Raises
+        ------
+        GroupIdNotFoundError
+            If it is no share group.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for name in ("ada", "grace", "edith"):
+        ...             _ = producer.send("emails", name)
+        ...     with cluster.queue("emails", group_id="senders") as queue:
+        ...         _ = queue.next().reject()
+        ...     cluster.group("senders").jobs()["emails", 0]
+        JobCounts(start=1, lag=2, waiting=2, locked=0, given_up=1)
+        """
+        return self._admin.count_jobs(self._group_id)
+
+    def redrive(self, dead_letter: str) -> Redriven:
+        """Send its letters in the topic `dead_letter` back to where they came from: see `Admin.redrive`."""
+        return self._admin.redrive(self._group_id, dead_letter)
+
+    def _lag_of(self, jobs: dict[TopicPartition, JobCounts]) -> dict[TopicPartition, Lag]:
+        ends = self._admin.latest_offsets(list(jobs)) if jobs else {}
+        return {name: Lag(counts.start, ends[name], counts.lag) for name, counts in jobs.items()}
+
+    def _look(self) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, JobCounts] | None]:
+        """Return its description, its lag, and its jobs if it is a share group."""
+        described = self.describe()
+        if described.protocol_type != "share":
+            return described, self.lag(), None
+        jobs = self.jobs()
+        return described, self._lag_of(jobs), jobs
+
     def __repr__(self) -> str:
         """Show its state and its total lag."""
         from strandline import _html
 
         try:
-            return self._sentence(*_html.in_time(lambda: (self.describe(), self.lag())))
+            return self._sentence(*_html.in_time(self._look))
         except KafkaError as error:
             return f"Group '{self._group_id}': {error}"
 
-    def _sentence(self, described: GroupDescription, lag: dict[TopicPartition, Lag]) -> str:
+    def _sentence(
+        self, described: GroupDescription, lag: dict[TopicPartition, Lag], jobs: dict[TopicPartition, JobCounts] | None
+    ) -> str:
         members, partitions = len(described.members), len(lag)
         behind = sum(place.records for place in lag.values())
-        return (
+        sentence = (
             f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
-            f"{behind:,} record{'' if behind == 1 else 's'} behind"
         )
+        if jobs is None:
+            return f"{sentence}{behind:,} record{'' if behind == 1 else 's'} behind"
+        sentence += f"{behind:,} job{'' if behind == 1 else 's'} to do"
+        if any(None in counts for counts in jobs.values()):
+            return sentence
+        waiting, locked, given_up = (sum(counts[field] or 0 for counts in jobs.values()) for field in (2, 3, 4))
+        return f"{sentence} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
 
     def _repr_html_(self) -> str:
         from strandline import _html

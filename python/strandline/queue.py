@@ -14,7 +14,10 @@ to edith
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+import sys
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -22,11 +25,15 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from strandline._crew import Worked
+    from strandline._jobs import JobRunner
+    from strandline._pool import Worked
     from strandline._strandline import Job, NativeQueue
     from strandline.scan import Progress
 
 __all__ = ["AsyncQueue", "Queue"]
+
+# How long `close` waits for the jobs that `run` has in work, in seconds.
+_CLOSING = 30.0
 
 
 class Counts(NamedTuple):
@@ -41,11 +48,12 @@ class Counts(NamedTuple):
 class _Base:
     """What both kinds of queues have."""
 
-    __slots__ = ("_native",)
+    __slots__ = ("_native", "_runner")
 
     def __init__(self, native: NativeQueue) -> None:
         """Wrap the result of `Cluster.queue`."""
         self._native = native
+        self._runner: JobRunner | None = None
 
     @property
     def topics(self) -> list[str]:
@@ -65,6 +73,25 @@ class _Base:
     def stop(self) -> None:
         """End loops over the queue, and `run`, after the jobs in work. Any thread may call it."""
         self._native.stop()
+        if self._runner is not None:
+            self._runner.control.stop()
+
+    def _begin(self, handler: Callable[[Job], object], *numbers: Any, is_async: bool) -> JobRunner:
+        """Return the runner for a call of `run`, with the numbers of workers and retries and the backoff."""
+        # Workers need modules that take longer to import than the rest of the package.
+        from strandline._jobs import JobRunner
+        from strandline._pool import Rules
+
+        if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
+            sentence = f"run is running on {self!r} already: give that call more workers, or create another queue"
+            raise InvalidRequestError(sentence)
+        self._runner = JobRunner(self._native, Rules(handler, *numbers), is_async=is_async)
+        return self._runner
+
+    def _hand_back(self) -> None:
+        """Hand the undecided jobs back before `close`, unless an error is the reason: it may belong to one of them."""
+        if not isinstance(sys.exc_info()[1], Exception):
+            self._native.hand_back()
 
     def __repr__(self) -> str:
         """Name the topics and the group."""
@@ -77,7 +104,8 @@ class Queue(_Base):
     The group's members share all partitions: each message is locked for one of them until it is accepted, released or
     rejected, and a slow message holds up no other. A loop over the queue accepts each job at its next turn. If the body
     raises, the job is released, and a member gets it again. Each thread may have its own loop. Ctrl-C ends the wait for
-    a job.
+    a job. A loop that passes its jobs to other workers, such as `pool.map(work, queue)`, raises a `TypeError`, because
+    it would accept them before they are done.
 
     The cluster must support share groups: this one does, and Apache Kafka from 4.2 on.
     """
@@ -118,13 +146,13 @@ class Queue(_Base):
         A job is accepted when the handler returns, unless the handler has decided about it. If it raises, the job is
         tried again later. After the last try the job is rejected, or sent to the topic `dead_letter`.
 
-        Ctrl-C and SIGTERM let the jobs in work end, and release the others. A second Ctrl-C does not wait for them, and
-        releases them as well.
+        Ctrl-C, SIGTERM, `stop` and `close` let the jobs in work end, and hand the others back, which uses up none of
+        their deliveries. A second Ctrl-C does not wait for the jobs in work, and hands them back as well.
 
         Parameters
         ----------
         handler : function
-            It gets the job.
+            It gets the job. An `async def` is refused with a `TypeError`: use `AsyncQueue.run`.
         workers : int, default 1
             The number of threads.
         retries : int, default 5
@@ -132,7 +160,8 @@ class Queue(_Base):
         backoff : float, default 1.0
             The seconds before the second try. This doubles with each further one, up to a minute.
         dead_letter : str, optional
-            A topic for the jobs that failed to the end. The headers `__dlq.errors.*` say where they came from, and why.
+            A topic for the jobs that failed to the end, were rejected, or have come with their last delivery. The
+            headers `__dlq.errors.*` say where they came from, and why.
         progress : bool or function, default False
             `True` shows tqdm's bar. A function is called after each job, with the numbers of jobs that were processed
             and that were given up.
@@ -159,13 +188,20 @@ class Queue(_Base):
         Worked(done=2, failed=1)
         (b'grace', b"ValueError('no address')")
         """
-        # Workers need modules that take longer to import than the rest of the package.
-        from strandline._jobs import Tries, run
-
-        return run(self, handler, Tries(workers, retries, backoff), dead_letter, progress)
+        runner = self._begin(handler, workers, retries, backoff, is_async=False)
+        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     def close(self) -> None:
-        """Report the finished jobs, release the others, and leave the group; a second call does nothing."""
+        """Report the finished jobs, hand the others back, and leave the group; a second call does nothing.
+
+        During `run` it first waits up to 30 seconds for the jobs in work.
+        """
+        if (runner := self._runner) is not None and runner.has_begun:
+            runner.control.stop()
+            if runner.control.is_inside and not runner.ended.is_set():
+                return
+            runner.ended.wait(_CLOSING)
+        self._hand_back()
         self._native.close()
 
     def __enter__(self) -> Self:
@@ -223,12 +259,12 @@ class AsyncQueue(_Base):
         """Await `handler` with each job, several at once, until `stop`. Then the queue is closed.
 
         If the task that runs this is cancelled, for example by Ctrl-C, the handlers are cancelled too, and their jobs
-        are released.
+        are handed back. SIGTERM, `stop` and `close` let the jobs in work end.
 
         Parameters
         ----------
         handler : async function
-            It gets the job.
+            It gets the job. A plain function is called in the event loop.
         workers : int, default 1
             How many jobs are in work at once.
         retries, backoff, dead_letter, progress
@@ -239,12 +275,19 @@ class AsyncQueue(_Base):
         Worked
             As in `Queue.run`.
         """
-        from strandline._jobs import Tries, run_later
-
-        return await run_later(self, handler, Tries(workers, retries, backoff), dead_letter, progress)
+        runner = self._begin(handler, workers, retries, backoff, is_async=True)
+        return await runner.run_later(
+            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
+        )
 
     async def close(self) -> None:
-        """Report the finished jobs, release the others, and leave the group; a second call does nothing."""
+        """Report the finished jobs, hand the others back, and leave the group: see `Queue.close`."""
+        if (runner := self._runner) is not None and runner.has_begun:
+            runner.control.stop()
+            if runner.control.is_inside and not runner.ended.is_set():
+                return
+            await runner.wait_later(_CLOSING)
+        self._hand_back()
         await self._native.close_later()
 
     async def __aenter__(self) -> Self:

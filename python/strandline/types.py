@@ -292,7 +292,10 @@ class GroupMember(NamedTuple):
 
 
 class GroupDescription(NamedTuple):
-    """A group, its state (``Stable``, ``Empty``, ``Dead``, ...) and its members."""
+    """A group, its state (``Stable``, ``Empty``, ``Dead``, ...) and its members.
+
+    ``protocol_type`` is ``consumer``, ``share`` for the group of a queue, or ``streams``.
+    """
 
     group_id: str
     state: str
@@ -304,6 +307,28 @@ class GroupDescription(NamedTuple):
         from strandline import _html
 
         return _html.group(self)
+
+
+class JobCounts(NamedTuple):
+    """The jobs of a queue in one partition; returned by `Group.jobs` and `Admin.count_jobs`.
+
+    ``start`` is the first offset that is not done, and ``lag`` the number of jobs that are not done: each is
+    ``waiting`` or ``locked``. ``given_up`` counts since the partition's leader has started. A number is `None` if the
+    broker does not report it: Apache Kafka reports only the first two.
+    """
+
+    start: int
+    lag: int | None
+    waiting: int | None
+    locked: int | None
+    given_up: int | None
+
+
+class Redriven(NamedTuple):
+    """How many dead letters were ``sent`` back, and how many were ``skipped`` because their origin is deleted."""
+
+    sent: int
+    skipped: int
 
 
 class TransactionListing(NamedTuple):
@@ -359,10 +384,12 @@ __all__ = [
     "GroupDescription",
     "GroupListing",
     "GroupMember",
+    "JobCounts",
     "LogDir",
     "OffsetAndTimestamp",
     "PartitionDescription",
     "Quota",
+    "Redriven",
     "ReplicaSize",
     "SentPartition",
     "SentTable",

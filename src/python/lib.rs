@@ -34,7 +34,7 @@
 //! | `awaitable`, `coroutine` | how an event loop awaits what runs on the runtime |
 //! | `call` | methods that are defined once for both the blocking and the asyncio class |
 //! | `doctor` | why a client reads or writes nothing |
-//! | `admin_offsets`, `acls`, `users`, `delegation_tokens` | the calls of `admin` on offsets, access control entries, users with their quotas, and delegation tokens |
+//! | `admin_offsets`, `admin_queues`, `acls`, `users`, `delegation_tokens` | the calls of `admin` on offsets, queues, access control entries, users with their quotas, and delegation tokens |
 //! | `described`, `new_topics` | the results of `admin`, and how it creates topics |
 //! | `types` | the named tuples of `strandline/types.py` |
 
@@ -42,6 +42,7 @@ mod access;
 mod acls;
 mod admin;
 mod admin_offsets;
+mod admin_queues;
 mod arrow_input;
 mod async_delivery;
 mod awaitable;

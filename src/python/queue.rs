@@ -3,16 +3,17 @@
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
 //! (`python/strandline/queue.py`).
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
+use pyo3::exceptions::{PyException, PyStopAsyncIteration, PySystemExit, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use strandline::client;
-use strandline::client::queue::{Arrival, Decision, JobId, Queue, QueueConfig};
+use strandline::client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
 use strandline::config::Scope;
 
 use super::awaitable::Running;
@@ -56,8 +57,13 @@ pub(crate) fn make<'py>(
     let opened = Arc::new(Opened(queue));
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
-    let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone() };
+    let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone(), run: OnceLock::new() };
     py.import("strandline.queue")?.getattr(class)?.call1((native,))
+}
+
+/// Returns the configs of a producer for dead letters.
+pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
+    pyo3::types::IntoPyDict::into_py_dict(queue::redrive::PRODUCER, py)
 }
 
 struct Opened(Queue);
@@ -77,6 +83,14 @@ pub(crate) struct NativeQueue {
     opened: Home<Arc<Opened>>,
     idle: Option<Duration>,
     source: Arc<Source>,
+    /// Set when `run` has begun.
+    run: OnceLock<Run>,
+}
+
+/// A call of `run`. It decides about each job itself, so one that is dropped was interrupted, and is handed back.
+struct Run {
+    /// Whether a job that its handler rejects stays locked until it is in the dead-letter topic.
+    has_dead_letters: bool,
 }
 
 impl NativeQueue {
@@ -86,12 +100,22 @@ impl NativeQueue {
 
     /// Returns the next job if it has arrived.
     fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
-        let Some(job) = slf.get().queue()?.take() else { return Ok(None) };
+        slf.get().queue()?.take().map(|job| NativeQueue::job(slf, &job)).transpose()
+    }
+
+    fn job(slf: &Bound<'_, Self>, job: &queue::Job) -> PyResult<Py<Job>> {
         let batch = Arc::new(MessageBatch::read(&job.record, slf.get().source.registry().cloned()));
-        let held =
-            Held { queue: slf.clone().unbind(), id: job.id, deliveries: job.deliveries, decided: Mutex::new(None) };
+        let held = Held {
+            queue: slf.clone().unbind(),
+            id: job.id,
+            deliveries: job.deliveries,
+            is_suspect: job.is_suspect,
+            is_last: job.is_last,
+            decided: Mutex::new(None),
+            awaits_letter: AtomicBool::new(false),
+        };
         let made = PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(Arc::new(held)));
-        Py::new(slf.py(), made).map(Some)
+        Py::new(slf.py(), made)
     }
 
     /// Waits for the next job until the deadline. Returns `None` if there is none, or if the queue was closed.
@@ -128,11 +152,11 @@ impl NativeQueue {
                 }
             } else {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
-                current.iter().for_each(Current::accept);
+                current.iter().try_for_each(|current| current.turn(py))?;
             }
             // A task that is cancelled while it waits has taken no job.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
-                current.iter().for_each(|current| current.set(&job));
+                current.iter().for_each(|current| current.set(py, &job));
                 return Ok(Step::Done(job.into_any()));
             }
             let started = running.insert(Running::start(py, arrival(queue.clone(), idle, deadline), false)?);
@@ -193,6 +217,33 @@ impl NativeQueue {
         NativeQueue::later(slf, "AsyncQueue.next", convert::timeout(timeout)?, None)
     }
 
+    /// Note that `run` begins. The queue is closed when it ends.
+    fn begin_run(&self, has_dead_letters: bool) {
+        self.run.get_or_init(|| Run { has_dead_letters });
+    }
+
+    /// Return a job that has arrived with its last delivery, also after `stop`.
+    fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
+        slf.get().queue()?.take_last().map(|job| NativeQueue::job(slf, &job)).transpose()
+    }
+
+    /// Wait until the brokers have answered all decisions so far.
+    fn flush(&self, py: Python<'_>) -> PyResult<()> {
+        runtime::wait(py, self.queue()?.flush())
+    }
+
+    /// Like `flush`, for asyncio.
+    fn flush_later(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
+        let queue = slf.get().queue()?.clone();
+        Ok(Call::raw(async move { queue.flush().await }, nothing).later("AsyncQueue.flush", slf))
+    }
+
+    /// Hand all undecided jobs back, so that their deliveries do not count, and return no more.
+    fn hand_back(&self) -> PyResult<()> {
+        self.queue()?.hand_back();
+        Ok(())
+    }
+
     /// Return an iterator that accepts each job at the next turn.
     fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
         NativeJobs { queue: slf.clone().unbind(), current: Current::default() }
@@ -203,14 +254,14 @@ impl NativeQueue {
         NativeAsyncJobs { queue: slf.clone().unbind(), current: Current::default() }
     }
 
-    /// Create a producer for the same cluster.
+    /// Create a producer for dead letters.
     fn producer(&self, py: Python<'_>) -> PyResult<Producer> {
-        Producer::make(py, &self.source, None, None)
+        Producer::make(py, &self.source, Some(&letter_configs(py)?), None)
     }
 
-    /// Create a producer for the same cluster, for asyncio.
+    /// Create a producer for dead letters, for asyncio.
     fn producer_later(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
-        AsyncProducer::make(py, &self.source, None, None)
+        AsyncProducer::make(py, &self.source, Some(&letter_configs(py)?), None)
     }
 
     /// Report the finished jobs, release the others and leave the group.
@@ -239,7 +290,11 @@ struct Held {
     queue: Py<NativeQueue>,
     id: JobId,
     deliveries: i16,
+    is_suspect: bool,
+    is_last: bool,
     decided: Mutex<Option<Decision>>,
+    /// Whether it was rejected, and the broker learns that only after its dead letter is written.
+    awaits_letter: AtomicBool,
 }
 
 impl Held {
@@ -250,13 +305,17 @@ impl Held {
         match *decided {
             None => {
                 *decided = Some(decision);
+                if decision == Decision::Reject && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters) {
+                    self.awaits_letter.store(true, Ordering::Release);
+                    return Ok(true);
+                }
                 Ok(queue.decide(self.id, decision))
             }
             Some(before) if before == decision => Ok(true),
             Some(before) => {
                 let done = match before {
-                    Decision::Accept => "accepted",
-                    Decision::Release => "released",
+                    Decision::Accept | Decision::DeadLetter => "accepted",
+                    Decision::Release | Decision::HandBack => "released",
                     Decision::Reject => "rejected",
                 };
                 Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
@@ -271,10 +330,11 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if self.decided.get_mut().is_none()
-            && let Ok(queue) = self.queue.get().queue()
+        let native = self.queue.get();
+        if (self.decided.get_mut().is_none() || *self.awaits_letter.get_mut())
+            && let Ok(queue) = native.queue()
         {
-            queue.decide(self.id, Decision::Release);
+            queue.decide(self.id, if native.run.get().is_some() { Decision::HandBack } else { Decision::Release });
         }
     }
 }
@@ -343,43 +403,114 @@ impl Job {
         Ok(())
     }
 
+    /// Whether it has used up half of its deliveries.
+    #[getter]
+    fn _is_suspect(&self) -> bool {
+        self.0.is_suspect
+    }
+
+    /// Whether this is its last delivery.
+    #[getter]
+    fn _is_last(&self) -> bool {
+        self.0.is_last
+    }
+
+    /// Whether its handler has rejected it, and its dead letter is not written yet.
+    #[getter]
+    fn _awaits_letter(&self) -> bool {
+        self.0.awaits_letter.load(Ordering::Acquire)
+    }
+
+    /// Report that the job is in the dead-letter topic.
+    fn _dead_lettered(&self) -> PyResult<bool> {
+        match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
+            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, Decision::Reject)),
+            false => self.0.decide(Decision::DeadLetter),
+        }
+    }
+
     fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
         let message = slf.as_super().get().__repr__();
         Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
     }
 }
 
-/// The job of a loop's current turn.
+/// The state of a loop over a queue.
 #[derive(Clone, Default)]
-struct Current(Arc<Mutex<Option<Arc<Held>>>>);
+struct Current(Arc<Mutex<Turn>>);
+
+#[derive(Default)]
+struct Turn {
+    job: Option<Py<Job>>,
+    has_begun: bool,
+    /// Whether a job that the body has kept was checked. That takes long, so it happens once.
+    is_checked: bool,
+}
+
+/// The references to a job in an ordinary loop: the loop's variable, and [`Turn::job`].
+const REFERENCES: isize = 2;
 
 impl Current {
-    fn set(&self, job: &Py<Job>) {
-        *self.0.lock() = Some(job.get().0.clone());
+    fn set(&self, py: Python<'_>, job: &Py<Job>) {
+        let before = self.0.lock().job.replace(job.clone_ref(py));
+        drop(before);
     }
 
-    /// Accepts the job, unless the body has decided about it.
-    fn accept(&self) {
-        let job = self.0.lock().take();
-        if let Some(job) = job.filter(|job| !job.is_decided()) {
-            // In a forked child the queue does not exist.
-            let _ = job.decide(Decision::Accept);
+    /// Begins a turn: accepts the last job, unless the body has decided about it.
+    ///
+    /// # Errors
+    /// The loop passes its jobs to other workers, so they would be accepted before they are done: see `_handlers.py`.
+    fn turn(&self, py: Python<'_>) -> PyResult<()> {
+        let mut turn = self.0.lock();
+        let (job, has_begun) = (turn.job.take(), std::mem::replace(&mut turn.has_begun, true));
+        let job = job.filter(|job| !job.get().0.is_decided());
+        let is_kept = job.as_ref().is_some_and(|job| references(job.bind(py)) > REFERENCES);
+        let checks = is_kept && !std::mem::replace(&mut turn.is_checked, true);
+        drop(turn);
+        if !has_begun {
+            py.import("strandline._loops")?.call_method0("check_caller")?;
         }
+        let Some(job) = job else { return Ok(()) };
+        let checked = match checks {
+            true => py.import("strandline._loops").and_then(|loops| loops.call_method1("check_job", (&job,))).map(drop),
+            false => Ok(()),
+        };
+        // In a forked child the queue does not exist.
+        let _ = job.get().0.decide(match &checked {
+            // The body has ended if an interrupt comes during the check.
+            Err(error) if error.is_instance_of::<PyException>(py) => Decision::HandBack,
+            _ => Decision::Accept,
+        });
+        checked
     }
 
     /// Ends the last turn. Python drops the iterator of a loop while an exception of the body leaves the loop, and after
     /// `break` or `return` without one.
     fn end(&self) {
-        let is_raised = Python::try_attach(PyErr::occurred);
-        if is_raised == Some(false) {
-            return self.accept();
-        }
-        let job = self.0.lock().take();
-        if let Some(job) = job.filter(|job| !job.is_decided()) {
+        let job = self.0.lock().job.take();
+        if let Some(job) = job.filter(|job| !job.get().0.is_decided()) {
             // The traceback may keep the job for long.
-            let _ = job.decide(Decision::Release);
+            let _ = job.get().0.decide(Python::try_attach(after_loop).unwrap_or(Decision::Release));
         }
     }
+}
+
+/// Returns the number of references to a job.
+fn references(job: &Bound<'_, Job>) -> isize {
+    #[allow(deprecated)]
+    job.as_any().get_refcnt()
+}
+
+/// Returns what becomes of the last job of a loop that has ended. Ctrl-C, a cancellation and an exit with success are orderly
+/// stops, and not failures of the job.
+fn after_loop(py: Python<'_>) -> Decision {
+    let Some(error) = PyErr::take(py) else { return Decision::Accept };
+    let is_failure = match error.is_instance_of::<PySystemExit>(py) {
+        true => error.value(py).getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
+        false => error.is_instance_of::<PyException>(py),
+    };
+    error.restore(py);
+    if is_failure { Decision::Release } else { Decision::HandBack }
 }
 
 /// The iterator of `Queue`.
@@ -396,9 +527,9 @@ impl NativeJobs {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<Job>>> {
-        self.current.accept();
+        self.current.turn(py)?;
         let job = NativeQueue::awaited(self.queue.bind(py), None)?;
-        job.iter().for_each(|job| self.current.set(job));
+        job.iter().for_each(|job| self.current.set(py, job));
         Ok(job)
     }
 }

@@ -128,6 +128,22 @@ def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) ->
     assert re.search("now 5, at most 40 records", chart.get_attribute("aria-label") or "")
 
 
+def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> None:
+    topic = cluster.create_topic("queued", retention_ms=-1)
+    with cluster.producer() as producer:
+        for number in range(3):
+            producer.send(topic.name, str(number), timestamp=1000)
+    with cluster.queue(topic.name, group_id="queuer") as queue:
+        job = queue.next(60)
+        assert job is not None
+        job.reject()
+    page.open()
+    page.click("Groups")
+    page.click("queuer")
+    page.see("2 waiting, 0 locked, 1 given up")
+    assert page.rows("Partitions") == [["queued", "0", "1", "3", "2", "2", "0", "1", "0 ms"]]
+
+
 def test_new_records_appear_in_the_live_view(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("lively")
     page.open(f"#/topics/{topic.name}")

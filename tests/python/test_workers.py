@@ -1,6 +1,8 @@
 """Tests of `Consumer.process`: messages side by side, and a group that continues where its workers ended."""
 
 import asyncio
+import itertools
+import random
 import subprocess
 import sys
 import threading
@@ -12,7 +14,7 @@ from typing import Any, Literal
 import pytest
 
 import strandline as sl
-from strandline._plan import Marks, listed, listing
+from strandline._ledger import Ledger, listed, listing
 from strandline.types import CommittedOffset
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -179,11 +181,19 @@ def test_wrong_options_are_refused(cluster: sl.Cluster, topic: sl.Topic) -> None
 
 
 def test_the_metadata_of_a_commit_lists_what_is_done() -> None:
-    assert listing(100, {101, 102, 103, 107, 110, 111}) == "done:1-3,7,10-11"
-    assert listed(CommittedOffset(100, "done:1-3,7,10-11")) == {101, 102, 103, 107, 110, 111}
-    for other in ("", "done:", "done:x", "done:1-", "done:1-99999999999", "another program's"):
-        assert listed(CommittedOffset(100, other)) == set()
-    long = listing(0, set(range(1, 10_000, 2)))
-    assert len(long) <= 4096
-    assert listed(CommittedOffset(0, long)) < set(range(1, 10_000, 2))
-    assert Marks().take() == {}
+    done = [(101, 103), (107, 107), (110, 111)]
+    assert listing(100, done) == "done:1-3,7,10-11"
+    assert listed(CommittedOffset(100, "done:1-3,7,10-11")) == done
+    for other in ("", "done:", "done:x", "done:1-", "done:7,1-3", "done64:", "done64:AAAA", "another program's"):
+        assert listed(CommittedOffset(100, other)) == []
+    assert Ledger().offsets() == {}
+
+
+@pytest.mark.parametrize(("holes", "fits"), [(1100, True), (4000, False)])
+def test_a_long_list_of_what_is_done_is_deflated(holes: int, fits: bool) -> None:
+    offsets = sorted(random.Random(1).sample(range(0, 1000 * holes, 2), holes))
+    done = [(hole + 1, after - 1) for hole, after in itertools.pairwise(offsets)]
+    text = listing(offsets[0], done)
+    found = listed(CommittedOffset(offsets[0], text))
+    assert len(text) <= 4096
+    assert found == (done if fits else done[: max(len(found), 500)])

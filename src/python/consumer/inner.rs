@@ -30,6 +30,7 @@ use super::super::message::{Message, MessageBatch};
 use super::super::runtime::{self, Close, Closing};
 use super::super::source::Source;
 use super::super::{errors, types};
+use super::process::Processing;
 
 /// How long an iteration with an end waits before it checks again whether it has reached the end.
 const LOOK: Duration = Duration::from_millis(50);
@@ -114,6 +115,8 @@ pub(super) struct Inner {
     pub(super) claims: AtomicUsize,
     /// Topics whose partitions still have to be looked up and assigned.
     pub(super) unresolved: Mutex<Vec<String>>,
+    /// The call of `process` that is running.
+    pub(super) processing: tokio::sync::watch::Sender<Option<Arc<Processing>>>,
 }
 
 /// The offsets at which an iteration with an end stops.
@@ -137,6 +140,11 @@ impl Inner {
         if self.closed.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
     }
 
+    /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may.
+    fn is_shared(&self) -> bool {
+        self.shared || self.processing.borrow().is_some()
+    }
+
     /// Returns the client's consumer, for calls that do not wait for the broker.
     pub(super) fn reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
         self.check_open()?;
@@ -145,7 +153,7 @@ impl Inner {
         }
         // `close` sets `closed` before it takes the reader.
         self.check_open()?;
-        if !self.shared {
+        if !self.is_shared() {
             return Err(errors::client(busy()));
         }
         match runtime::wait_for(py, self.claim(), Some(PATIENCE))? {
@@ -163,7 +171,7 @@ impl Inner {
             Ok(reader) => reader,
             // `close` sets `closed` before it takes the reader.
             Err(_) if self.closed.load(Ordering::Acquire) => return Err(ClientError::Closed("consumer")),
-            Err(_) if !self.shared => return Err(busy()),
+            Err(_) if !self.is_shared() => return Err(busy()),
             Err(_) => self.claim().await,
         };
         if self.closed.load(Ordering::Acquire) { Err(ClientError::Closed("consumer")) } else { Ok(reader) }
@@ -223,13 +231,32 @@ impl Inner {
         let registry = self.source.registry();
         let read = |batch| Arc::new(MessageBatch::read(batch, registry.cloned()));
         let batches: Vec<_> = polled.batches.iter().map(read).collect();
-        if polled.events.iter().any(|event| matches!(event, RebalanceEvent::Assigned(_))) {
-            self.ends.lock().shared = true;
-        }
-        let mut buffer = self.buffer.lock();
-        buffer.events.extend(polled.events);
-        buffer.batches.extend(batches);
+        self.add_events(reader, polled.events);
+        self.buffer.lock().batches.extend(batches);
         Ok(())
+    }
+
+    /// Takes part in the group without fetching messages.
+    pub(super) async fn poll_events(self: Arc<Self>) -> client::Result<Advanced> {
+        let mut reader = self.acquire().await?;
+        if self.buffer.lock().events.is_empty() {
+            self.give_back(&mut reader, None);
+            let events = reader.poll_events()?;
+            self.add_events(&reader, events);
+        }
+        Ok(Advanced::Look)
+    }
+
+    fn add_events(&self, reader: &Reader, events: Vec<RebalanceEvent>) {
+        for event in &events {
+            // An iteration is not at its end while the partitions that it had may come back.
+            match event {
+                RebalanceEvent::Assigned(_) => self.ends.lock().shared = true,
+                RebalanceEvent::Revoked(_) if reader.config().follows_coordinator => {}
+                RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.ends.lock().shared = false,
+            }
+        }
+        self.buffer.lock().events.extend(events);
     }
 
     /// Waits until there is a message or a rebalance, or the timeout expires. With `to_end` it also checks, first and
@@ -245,7 +272,7 @@ impl Inner {
         loop {
             let closing = self.closing.notified();
             // Tasks that wait for messages do not ask each other to release the reader.
-            let mut reader = if self.shared { self.reader.lock().await } else { self.acquire().await? };
+            let mut reader = if self.is_shared() { self.reader.lock().await } else { self.acquire().await? };
             if self.closed.load(Ordering::Acquire) {
                 return Ok(Advanced::Look);
             }
@@ -266,7 +293,7 @@ impl Inner {
             tokio::select! {
                 done = work => return done,
                 () = closing => return Ok(Advanced::Look),
-                () = self.wanted.notified(), if self.shared => {}
+                () = self.wanted.notified(), if self.is_shared() => {}
             }
         }
     }
@@ -310,7 +337,7 @@ impl Inner {
             let left = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
                 found = reader.position(name, left) => return found,
-                () = self.wanted.notified(), if self.shared => {}
+                () = self.wanted.notified(), if self.is_shared() => {}
             }
         }
     }
@@ -343,16 +370,19 @@ impl Inner {
         loop {
             let Some(event) = self.buffer.lock().events.pop_front() else { return Ok(None) };
             let callbacks = self.callbacks.lock().clone();
-            let (callback, partitions) = match event {
-                RebalanceEvent::Assigned(partitions) => (&callbacks.assign, partitions),
-                RebalanceEvent::Revoked(partitions) => (&callbacks.revoke, partitions),
-                RebalanceEvent::Lost(partitions) => (&callbacks.lost, partitions),
+            let (change, callback, partitions) = match event {
+                RebalanceEvent::Assigned(partitions) => ("assigned", &callbacks.assign, partitions),
+                RebalanceEvent::Revoked(partitions) => ("revoked", &callbacks.revoke, partitions),
+                RebalanceEvent::Lost(partitions) => ("lost", &callbacks.lost, partitions),
             };
-            if let Some(callback) = callback {
-                let returned = callback.bind(py).call1((types::partitions(py, &partitions)?,))?;
-                if self.shared && returned.hasattr("__await__")? {
-                    return Ok(Some(returned));
-                }
+            let partitions = types::partitions(py, &partitions)?;
+            let returned = match (self.processor(py), callback) {
+                (Some(processor), _) => processor.call_method1("rebalanced", (change, partitions, callback))?,
+                (None, Some(callback)) => callback.bind(py).call1((partitions,))?,
+                (None, None) => continue,
+            };
+            if self.shared && returned.hasattr("__await__")? {
+                return Ok(Some(returned));
             }
         }
     }

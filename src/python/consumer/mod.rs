@@ -33,7 +33,7 @@ use super::awaitable::Running;
 use super::call::{Call, faces, nothing};
 use super::coroutine::{Coroutine, Step};
 use super::message::Message;
-use super::runtime::{self, Close, Home};
+use super::runtime::{self, Home};
 use super::settings::Config;
 use super::source::Source;
 use super::types::{self, Named};
@@ -135,6 +135,7 @@ impl Wanted<'_, '_> {
             wanted: Notify::new(),
             claims: AtomicUsize::new(0),
             unresolved: Mutex::default(),
+            processing: tokio::sync::watch::Sender::new(None),
         });
         source.register(&inner)?;
         let made = Shared { inner: Home::new("consumer", inner) };
@@ -172,7 +173,7 @@ pub(super) fn group_offsets(
         let kind = consumer.get_type().name()?;
         return Err(PyTypeError::new_err(format!("consumer is {kind}: it must be a Consumer or an AsyncConsumer")));
     };
-    let offsets = shared::offsets(offsets)?;
+    let offsets = inner.offsets_to_commit(consumer.py(), offsets)?;
     Ok(async move {
         let reader = inner.acquire_resolved().await?;
         let no_group = || ClientError::invalid("the consumer has no group: create it with group_id");
@@ -263,7 +264,7 @@ faces! {
         /// ----------
         /// offsets : dict or Message, optional
         ///     A dict from partition to the next offset to read (an `int` or a `CommittedOffset`), or a processed
-        ///     message. By default the offsets after all returned messages.
+        ///     message. By default the offsets after all returned messages; during `process`, after those that are done.
         ///
         /// Raises
         /// ------
@@ -273,7 +274,8 @@ faces! {
         ///     If the consumer has no group.
         #[pyo3(signature = (offsets=None))]
         fn commit(&self, py, offsets: Option<&Bound<'_, PyAny>>) -> Call {
-            let (inner, offsets) = (self.inner()?.clone(), shared::offsets(offsets)?);
+            let inner = self.inner()?.clone();
+            let offsets = inner.offsets_to_commit(py, offsets)?;
             let committing = async move {
                 let committing = {
                     let reader = inner.acquire_resolved().await?;
@@ -346,7 +348,8 @@ faces! {
 
         /// Leave the group and close the consumer; a second call does nothing.
         ///
-        /// It first commits the offsets after all returned messages, unless `enable_auto_commit=False`.
+        /// It first commits the offsets after all returned messages, unless `enable_auto_commit=False`. During `process`
+        /// it lets the messages in work end, and commits those that are done.
         ///
         /// Parameters
         /// ----------
@@ -355,7 +358,7 @@ faces! {
         #[pyo3(signature = (timeout=30.0))]
         fn close(&self, py, timeout: f64) -> Call {
             let (inner, within) = (self.inner()?.clone(), convert::timeout(Some(timeout))?.unwrap_or(CLOSE));
-            Ok(Call::raw(async move { inner.close(within).await }, nothing).whole())
+            Ok(Call::raw(inner.close_after_processing(py, within)?, nothing).whole())
         }
     }
     plain {

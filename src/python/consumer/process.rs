@@ -1,44 +1,166 @@
 //! Processing messages side by side: the methods that `python/strandline/_process.py` builds on.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PyList};
 
-use super::inner::{Advanced, Callbacks, Inner, WAIT};
+use strandline::client;
+use strandline::client::offsets::CommittedOffset;
+use strandline::common::ids::{Offset, TopicPartition};
+
+use super::inner::{Advanced, Inner};
+use super::shared::{self, Shared};
 use super::{AsyncConsumer, Consumer};
 use crate::awaitable::Running;
+use crate::call::faces;
 use crate::coroutine::{Coroutine, Step};
-use crate::message::Message;
 use crate::producer::{AsyncProducer, Producer};
+use crate::queue::letter_configs;
+use crate::runtime::Close;
+use crate::types::Named;
 use crate::{convert, errors, runtime};
 
-/// The callbacks for assigned, revoked and lost partitions.
-type Given = (Option<Py<PyAny>>, Option<Py<PyAny>>, Option<Py<PyAny>>);
+/// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
+pub(super) struct Processing {
+    /// The `Processor` of `_process.py`.
+    processor: Py<PyAny>,
+    /// The interval in which the consumer commits by itself afterwards.
+    auto_commit: Option<Duration>,
+}
+
+/// One call of `_poll`.
+struct Polling {
+    inner: Arc<Inner>,
+    /// The list for the messages. The processor has it before the call, so that an interrupt after the call loses none.
+    /// Without it, the consumer only takes part in its group.
+    inbox: Option<Py<PyList>>,
+    deadline: Instant,
+    has_waited: bool,
+}
+
+impl Polling {
+    fn new(inner: &Arc<Inner>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Polling> {
+        let deadline = Instant::now() + convert::timeout(Some(seconds))?.unwrap_or_default();
+        Ok(Polling { inner: inner.clone(), inbox, deadline, has_waited: false })
+    }
+
+    /// Moves the fetched messages to the inbox. Returns what to wait for next; `None` if the call is over.
+    fn step(&mut self, py: Python<'_>) -> PyResult<Option<BoxFuture<'static, client::Result<Advanced>>>> {
+        let has_waited = std::mem::replace(&mut self.has_waited, true);
+        let Some(inbox) = &self.inbox else {
+            return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
+        };
+        let messages = self.inner.take(usize::MAX);
+        if !messages.is_empty() {
+            return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
+        }
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() && has_waited {
+            return Ok(None);
+        }
+        Ok(Some(Box::pin(self.inner.clone().advance(None, left, self.inner.stop_at_end))))
+    }
+}
 
 impl Inner {
-    fn group_id(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        Ok(self.reader(py)?.config().group_id.clone())
+    /// Returns the processor, if `process` is running.
+    pub(super) fn processor<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.processing.borrow().as_ref().map(|processing| processing.processor.bind(py).clone())
     }
 
-    /// Sets the interval in which the consumer commits by itself, and returns the former one.
-    fn set_auto_commit(&self, py: Python<'_>, seconds: Option<f64>) -> PyResult<Option<f64>> {
-        let interval = convert::timeout(seconds)?;
-        Ok(self.reader(py)?.set_auto_commit(interval).map(|before| before.as_secs_f64()))
+    /// Returns the offsets that a commit was called with. By default they are those of the processor, or `None` without one.
+    pub(super) fn offsets_to_commit(
+        &self,
+        py: Python<'_>,
+        offsets: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
+        match self.processor(py).filter(|_| offsets.is_none()) {
+            Some(processor) => shared::offsets(Some(&processor.call_method0("offsets")?)),
+            None => shared::offsets(offsets),
+        }
     }
 
-    fn given_callbacks(&self, py: Python<'_>) -> Given {
-        let callbacks = self.callbacks.lock().clone();
-        let copy = |callback: &Option<Py<PyAny>>| callback.as_ref().map(|callback| callback.clone_ref(py));
-        (copy(&callbacks.assign), copy(&callbacks.revoke), copy(&callbacks.lost))
+    /// Returns the future that closes the consumer, after `process` has ended with the messages in work.
+    pub(super) fn close_after_processing(
+        self: Arc<Self>,
+        py: Python<'_>,
+        within: Duration,
+    ) -> PyResult<impl Future<Output = ()> + Send + use<>> {
+        // A handler cannot wait for its own end. The processor closes the consumer then.
+        let is_outside =
+            self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
+        Ok(async move {
+            if !is_outside {
+                return;
+            }
+            let (began, mut processing) = (Instant::now(), self.processing.subscribe());
+            let ended = async { processing.wait_for(Option::is_none).await.is_ok() };
+            // Messages that take longer are not committed.
+            let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
+            self.close(within.saturating_sub(began.elapsed())).await;
+        })
     }
 
-    fn set_callbacks(&self, (assign, revoke, lost): Given) {
-        let before = std::mem::replace(&mut *self.callbacks.lock(), Arc::new(Callbacks { assign, revoke, lost }));
-        // Dropping an object may run Python code, so it happens after the lock is released.
-        drop(before);
+    /// Sets the positions, and drops the fetched messages of these partitions.
+    fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<Named, Offset>) {
+        for (Named(name), offset) in positions {
+            // A partition that is no longer assigned belongs to another member.
+            let _ = reader.seek(&name, offset);
+            self.buffer.lock().forget(std::slice::from_ref(&name));
+        }
     }
+}
+
+faces! {
+    Shared
+    waits {}
+    plain {
+        /// Give the commits and the rebalances to a processor. Returns the id of the group.
+        fn _begin_processing(&self, py, processor: Py<PyAny>) -> Option<String> {
+            let inner = self.inner()?;
+            let mut reader = inner.reader(py)?;
+            if inner.processing.borrow().is_some() {
+                return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
+            }
+            let auto_commit = reader.set_auto_commit(None);
+            inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit })));
+            inner.ends.lock().at.clear();
+            Ok(reader.config().group_id.clone())
+        }
+
+        /// Continue at these offsets, in the partitions that are still assigned.
+        fn _rewind(&self, py, positions: HashMap<Named, Offset>) -> () {
+            let inner = self.inner()?;
+            inner.rewind(&mut *inner.reader(py)?, positions);
+            Ok(())
+        }
+
+        /// Rewind, and take the commits back from this processor, in one step. A second call does nothing.
+        fn _end_processing(&self, py, processor: Py<PyAny>, positions: HashMap<Named, Offset>) -> () {
+            let inner = self.inner()?;
+            let processing = inner.processing.borrow().clone();
+            let Some(processing) = processing.filter(|processing| processing.processor.is(&processor)) else {
+                return Ok(());
+            };
+            match runtime::wait(py, inner.acquire())? {
+                Ok(mut reader) => {
+                    inner.rewind(&mut reader, positions);
+                    reader.set_auto_commit(processing.auto_commit);
+                }
+                Err(client::ClientError::Closed(_)) => {}
+                Err(error) => return Err(errors::client(error)),
+            }
+            inner.processing.send_replace(None);
+            Ok(())
+        }
+    }
+    Consumer {}
+    AsyncConsumer {}
 }
 
 #[pymethods]
@@ -46,7 +168,8 @@ impl Consumer {
     /// Process the messages in several threads, until the end, `close` or Ctrl-C.
     ///
     /// Messages with the same key are processed one after the other. Offsets are committed only up to the first message
-    /// that is not done, so that a crash repeats some messages and loses none.
+    /// that is not done, so that a crash repeats some messages and loses none. Ctrl-C, SIGTERM and `close` let the messages
+    /// in work end, and commit all that is done.
     ///
     /// A message is done when `handler` returns. If it raises, the message is tried again later, and those after it in the
     /// same order wait. After the last try the message is sent to the topic `dead_letter`; without one, the exception is
@@ -55,7 +178,7 @@ impl Consumer {
     /// Parameters
     /// ----------
     /// handler : function
-    ///     It gets the message.
+    ///     It gets the message. An `async def` is refused with a `TypeError`: use `AsyncConsumer.process`.
     /// workers : int, default 1
     ///     The number of threads.
     /// order : {"key", "partition", "none"}, default "key"
@@ -109,53 +232,24 @@ impl Consumer {
         slf.py().import("strandline._process")?.getattr("process")?.call((slf, handler), Some(&options))
     }
 
-    /// Returns the next messages; `None` at the end.
-    fn _poll(&self, py: Python<'_>, seconds: f64) -> PyResult<Option<Vec<Message>>> {
+    /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(&self, py: Python<'_>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<bool> {
         let inner = self.0.inner()?;
-        let deadline = Instant::now() + convert::timeout(Some(seconds))?.unwrap_or(WAIT);
-        let mut waited = false;
+        let mut polling = Polling::new(inner, inbox, seconds)?;
         loop {
             inner.check_open()?;
             inner.run_callbacks(py)?;
-            let messages = inner.take(usize::MAX);
-            let left = deadline.saturating_duration_since(Instant::now());
-            if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
-                return Ok(Some(messages));
-            }
-            let waiting = inner.clone().advance(None, left, inner.stop_at_end);
+            let Some(waiting) = polling.step(py)? else { return Ok(false) };
             if let Advanced::AtEnd = runtime::wait(py, waiting)?.map_err(errors::client)? {
-                return Ok(None);
+                return Ok(true);
             }
         }
     }
 
-    #[getter(_group_id)]
-    fn group_id(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        self.0.inner()?.group_id(py)
-    }
-
-    #[pyo3(signature = (seconds))]
-    fn _auto_commit(&self, py: Python<'_>, seconds: Option<f64>) -> PyResult<Option<f64>> {
-        self.0.inner()?.set_auto_commit(py, seconds)
-    }
-
-    fn _callbacks(&self, py: Python<'_>) -> PyResult<Given> {
-        Ok(self.0.inner()?.given_callbacks(py))
-    }
-
-    #[pyo3(signature = (assign, revoke, lost))]
-    fn _set_callbacks(
-        &self,
-        assign: Option<Py<PyAny>>,
-        revoke: Option<Py<PyAny>>,
-        lost: Option<Py<PyAny>>,
-    ) -> PyResult<()> {
-        self.0.inner()?.set_callbacks((assign, revoke, lost));
-        Ok(())
-    }
-
+    /// Create a producer for dead letters.
     fn _producer(&self, py: Python<'_>) -> PyResult<Producer> {
-        Producer::make(py, &self.0.inner()?.source, None, None)
+        Producer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
     }
 }
 
@@ -168,7 +262,7 @@ impl AsyncConsumer {
     /// Parameters
     /// ----------
     /// handler : async function
-    ///     It gets the message.
+    ///     It gets the message. A plain function is called in the event loop.
     /// workers : int, default 1
     ///     How many messages are in work at once.
     /// order, retries, backoff, dead_letter, progress
@@ -192,62 +286,30 @@ impl AsyncConsumer {
         slf.py().import("strandline._process")?.getattr("process_later")?.call((slf, handler), Some(&options))
     }
 
-    /// Returns the next messages; `None` at the end.
-    fn _poll(slf: &Bound<'_, Self>, seconds: f64) -> PyResult<Coroutine> {
+    /// As `Consumer._poll`.
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(slf: &Bound<'_, Self>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Coroutine> {
         let inner = slf.get().0.inner()?.clone();
-        let timeout = convert::timeout(Some(seconds))?.unwrap_or(WAIT);
-        let mut running: Option<Running<strandline::client::Result<Advanced>>> = None;
-        let mut deadline: Option<Instant> = None;
-        let mut waited = false;
+        let mut polling = Polling::new(&inner, inbox, seconds)?;
+        let mut running: Option<Running<client::Result<Advanced>>> = None;
         Ok(Coroutine::of("AsyncConsumer._poll", slf, move |py| {
             if let Some(ended) = running.take()
                 && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
             {
-                return Ok(Step::Done(py.None()));
+                return true.into_py_any(py).map(Step::Done);
             }
             inner.check_open()?;
             if let Some(awaitable) = inner.run_callbacks(py)? {
                 return Ok(Step::Await(awaitable.unbind()));
             }
-            let messages = inner.take(usize::MAX);
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
-            let left = deadline.saturating_duration_since(Instant::now());
-            if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
-                return Ok(Step::Done(messages.into_pyobject(py)?.unbind()));
-            }
-            let waiting = inner.clone().advance(None, left, inner.stop_at_end);
-            let started = running.insert(Running::start(py, waiting, false)?);
-            Ok(Step::Await(started.awaited(py)))
+            let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(Step::Done) };
+            Ok(Step::Await(running.insert(Running::start(py, waiting, false)?).awaited(py)))
         }))
     }
 
-    #[getter(_group_id)]
-    fn group_id(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        self.0.inner()?.group_id(py)
-    }
-
-    #[pyo3(signature = (seconds))]
-    fn _auto_commit(&self, py: Python<'_>, seconds: Option<f64>) -> PyResult<Option<f64>> {
-        self.0.inner()?.set_auto_commit(py, seconds)
-    }
-
-    fn _callbacks(&self, py: Python<'_>) -> PyResult<Given> {
-        Ok(self.0.inner()?.given_callbacks(py))
-    }
-
-    #[pyo3(signature = (assign, revoke, lost))]
-    fn _set_callbacks(
-        &self,
-        assign: Option<Py<PyAny>>,
-        revoke: Option<Py<PyAny>>,
-        lost: Option<Py<PyAny>>,
-    ) -> PyResult<()> {
-        self.0.inner()?.set_callbacks((assign, revoke, lost));
-        Ok(())
-    }
-
+    /// Create a producer for dead letters.
     fn _producer(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
-        AsyncProducer::make(py, &self.0.inner()?.source, None, None)
+        AsyncProducer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
     }
 }
 

@@ -1,0 +1,97 @@
+"""Writes the messages that were given up to a dead-letter topic."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any
+
+from strandline.errors import KafkaError, MessageTooLargeError, RecordListTooLargeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from strandline._control import Control
+    from strandline._strandline import AsyncProducer, Message, Producer
+
+LOG = logging.getLogger("strandline")
+PREFIX = "__dlq.errors."
+# The longest text of an error in a dead letter.
+LONGEST = 1000
+
+
+class DeadLetters:
+    """A dead-letter topic with its producer. With a `Producer` the methods block, and never suspend."""
+
+    def __init__(self, topic: str, producer: Producer | AsyncProducer, control: Control, *, is_async: bool) -> None:
+        """Create it for the loop with this control."""
+        self._topic = topic
+        self._producer: Any = producer
+        self._control = control
+        self._is_async = is_async
+
+    async def check(self) -> None:
+        """Raise an error if the topic is missing, so that this is noticed before the first message fails."""
+        found = self._producer.partitions_for(self._topic)
+        if self._is_async:
+            await found
+
+    async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
+        """Write a message with its origin and the reason. Parts that make it too large are left out."""
+        place = f"{message.topic}-{message.partition} at offset {message.offset}"
+        *larger, smallest = _letters(message, group_id, deliveries, reason)
+        for letter in larger:
+            try:
+                return await self._send(letter)
+            except (MessageTooLargeError, RecordListTooLargeError) as error:
+                LOG.warning("the dead letter of %s is too large, so a part is left out: %s", place, error)
+        return await self._send(smallest)
+
+    async def _send(self, letter: dict[str, Any]) -> None:
+        while True:
+            try:
+                delivery = self._producer.send(self._topic, **letter)
+                if self._is_async:
+                    await delivery
+                else:
+                    delivery.result()
+            except KafkaError as error:
+                # The producer has tried for minutes, so this needs no pause.
+                if not error.retriable or self._control.is_stopping:
+                    raise
+                LOG.warning("could not write a dead letter to %s, trying again: %s", self._topic, error)
+            else:
+                return
+
+    async def close(self) -> None:
+        """Close the producer."""
+        closing = self._producer.close()
+        if self._is_async:
+            await closing
+
+
+def _letters(message: Message, group_id: str, deliveries: int, reason: Exception | str) -> Iterator[dict[str, Any]]:
+    """Yield the arguments of `Producer.send` for the whole letter, and then for smaller ones."""
+    reasons = {
+        "topic": message.topic,
+        "partition": str(message.partition),
+        "offset": str(message.offset),
+        "group": group_id,
+        "delivery.count": str(deliveries),
+        "message": _text(reason),
+    }
+    added: list[tuple[str, bytes | None]] = [
+        (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()
+    ]
+    headers, omitted = [*message.headers, *added], PREFIX + "omitted"
+    yield {"key": message.key, "value": message.value, "headers": headers}
+    # Without a value it would be a tombstone.
+    yield {"key": message.key, "value": b"", "headers": [*headers, (omitted, b"value")]}
+    yield {"key": message.key, "value": b"", "headers": [*added, (omitted, b"value,headers")]}
+    yield {"key": b"", "value": b"", "headers": [*added[:-1], (omitted, b"value,headers,key,message")]}
+
+
+def _text(reason: Exception | str) -> str:
+    try:
+        return reason if isinstance(reason, str) else repr(reason)[:LONGEST]
+    except Exception:  # the `__repr__` is the user's
+        return type(reason).__name__

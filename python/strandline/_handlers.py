@@ -1,0 +1,85 @@
+"""Which functions are handlers, and when one has done its work.
+
+A handler whose call returns before its body has run would let messages count as done that nothing has processed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from concurrent.futures import Future
+from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any
+
+
+class WrongHandler(BaseException):
+    """A handler has returned work that it has not done. This ends the work, and is no failure of the message."""
+
+    def __init__(self, sentence: str) -> None:
+        """Create it with the sentence of the `TypeError` that the caller gets."""
+        super().__init__(sentence)
+        self.error = TypeError(sentence)
+
+
+_NEEDS_LOOP = "threads cannot await it, so use async_queue(...).run or async_consumer(...).process, or a plain def"
+_YIELDS = "its body would never run, so it must return instead of yield"
+
+
+def check(handler: Any, *, is_async: bool) -> None:
+    """Raise a `TypeError` if the handler cannot process a message, as far as that is known before its first call."""
+    if not callable(handler):
+        sentence = f"handler is {handler!r}: it must be a function that takes a message"
+        raise TypeError(sentence)
+    function = handler
+    while isinstance(function, partial):
+        function = function.func
+    for called in (function, type(function).__call__):
+        if inspect.isgeneratorfunction(called) or inspect.isasyncgenfunction(called):
+            sentence = f"handler {handler!r} is a generator: {_YIELDS}"
+            raise TypeError(sentence)
+        if inspect.iscoroutinefunction(called) and not is_async:
+            sentence = f"handler {handler!r} is an async def: {_NEEDS_LOOP}"
+            raise TypeError(sentence)
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)
+    except (TypeError, ValueError):
+        # Some built-in functions have none.
+        return
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        sentence = f"handler {handler!r} cannot be called with one message: {error}"
+        raise TypeError(sentence) from None
+
+
+def wait_for(result: object) -> None:
+    """Wait for the work that a handler has returned in a thread, if any."""
+    if isinstance(result, Future):
+        result.result()
+    elif isinstance(result, CoroutineType | asyncio.Future):
+        if isinstance(result, CoroutineType):
+            result.close()
+        sentence = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
+        raise WrongHandler(sentence)
+    else:
+        _refuse_generator(result)
+
+
+async def await_for(result: object) -> None:
+    """Await the work that a handler has returned in an event loop, if any."""
+    if isinstance(result, Future):
+        await asyncio.wrap_future(result)
+    elif inspect.isawaitable(result):
+        returned = await result
+        # An `async def` may return the call of another one.
+        if isinstance(returned, CoroutineType):
+            await await_for(returned)
+    else:
+        _refuse_generator(result)
+
+
+def _refuse_generator(result: object) -> None:
+    if isinstance(result, GeneratorType | AsyncGeneratorType):
+        sentence = f"the handler has returned {result!r}: {_YIELDS}"
+        raise WrongHandler(sentence)

@@ -1,0 +1,70 @@
+"""Refuses loops over a queue that pass their jobs to other workers.
+
+A loop accepts each job at its next turn. If the job is only on its way to a thread, a process or a task then, it would
+be accepted before it is done. The iterators of queues call these checks.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import threading
+from types import CoroutineType, FrameType
+from typing import Any
+
+# `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
+_GENERATORS = 0x20 | 0x200
+# The modules whose `map` and its siblings take many items before the first is done.
+_POOLS = frozenset(
+    {"concurrent.futures._base", "concurrent.futures.process", "multiprocessing.pool", "joblib.parallel"}
+)
+# Their functions that call the user's function, which may be `list` with a queue.
+_WORKERS = frozenset({"worker", "mapstar", "starmapstar", "_process_worker"})
+_ADVICE = "use queue.run(work, workers=...), or take jobs with queue.next() and accept each when it is done"
+
+
+def check_caller() -> None:
+    """Raise a `TypeError` if a pool iterates over the queue, directly or through generators."""
+    frame: FrameType | None = sys._getframe().f_back
+    while frame is not None:
+        module = frame.f_globals.get("__name__")
+        if module in _POOLS and frame.f_code.co_name not in _WORKERS:
+            sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
+            raise TypeError(sentence)
+        frame = frame.f_back if frame.f_code.co_flags & _GENERATORS else None
+
+
+def check_job(job: object) -> None:
+    """Raise a `TypeError` if the job of the last turn is an argument of a call that has not ended."""
+    holders = gc.get_referrers(job)
+    # The arguments of a call are a tuple or a dict, and an object may have its attributes in a dict.
+    containers = [holder for holder in holders if type(holder) in (tuple, dict)]
+    for _ in range(2):
+        found = gc.get_referrers(*containers) if containers else []
+        holders += found
+        containers = [holder for holder in found if type(holder) is dict and "__name__" not in holder]
+    # Before Python 3.11 the frame of a coroutine is an object of its own.
+    frames = [holder for holder in holders if type(holder) is FrameType and sys.version_info < (3, 11)]
+    holders += gc.get_referrers(*frames) if frames else []
+    if any(_works_on(holder, job) for holder in holders):
+        sentence = (
+            f"the loop has passed {job!r} to a thread, a process or a task, and its next turn would accept the job "
+            f"before it is done: {_ADVICE}. If the job is done, call job.accept() in the loop"
+        )
+        raise TypeError(sentence)
+
+
+def _works_on(holder: Any, job: object) -> bool:
+    """Return whether an object that refers to the job, or to arguments with it, is a call that has not ended."""
+    kind = type(holder)
+    if kind is CoroutineType:
+        frame = holder.cr_frame
+        if frame is None or holder.cr_running:
+            return False
+        code = frame.f_code
+        parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        return any(frame.f_locals.get(name) is job for name in parameters)
+    if issubclass(kind, threading.Thread):
+        arguments = [*getattr(holder, "_args", ()), *getattr(holder, "_kwargs", {}).values()]
+        return holder.is_alive() and any(argument is job for argument in arguments)
+    return kind.__name__ == "_WorkItem" and not holder.future.done()

@@ -1,0 +1,425 @@
+"""The workers that process messages side by side: threads, or tasks of an event loop.
+
+A loop adds messages as long as there is room. A worker calls the handler, and reports the result to an `Outcomes`. The
+first error that does not belong to a message stops the work, before any other try begins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+
+from strandline._control import CURRENT, TICK, complete
+from strandline._handlers import WrongHandler, await_for, check, wait_for
+from strandline._schedule import M, Schedule
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable
+
+    from strandline._control import Control
+    from strandline._schedule import Task
+
+LOG = logging.getLogger("strandline")
+# How many failed messages may wait for another try, for each worker.
+PATIENCE = 10
+# How long tasks whose handlers never suspend may keep the event loop, in seconds.
+SLICE = 0.02
+
+
+class Worked(NamedTuple):
+    """How many messages were processed, and how many were given up after their last try."""
+
+    done: int
+    failed: int
+
+
+class Rules(NamedTuple):
+    """How a pool works."""
+
+    handler: Callable[[Any], object]
+    workers: int
+    retries: int
+    backoff: float
+
+    def check(self, *, is_async: bool) -> None:
+        """Raise a `ValueError` if a number is out of range, and a `TypeError` for a handler of the wrong kind."""
+        for name, least in (("workers", 1), ("retries", 0), ("backoff", 0)):
+            given = getattr(self, name)
+            if not given >= least:
+                sentence = f"{name} is {given}: it must be at least {least}"
+                raise ValueError(sentence)
+        check(self.handler, is_async=is_async)
+
+
+T = TypeVar("T", contravariant=True)
+
+
+class Outcomes(Protocol[T]):
+    """What becomes of a message after its handler. For threads the coroutines block, and never suspend."""
+
+    def is_decided(self, message: T) -> bool:
+        """Return whether the handler itself has decided about the message, so that it is not tried again."""
+
+    def finish(self, message: T) -> bool:
+        """Handle a message whose handler has returned. Returns `False` if it must be given up nevertheless."""
+
+    async def give_up(self, message: T, error: Exception | None, tries: int) -> None:
+        """Handle a message whose last try has failed."""
+
+    def crashed(self, message: T) -> None:
+        """Handle a message whose handler has ended the work, for example by `sys.exit`."""
+
+    async def isolate(self) -> None:
+        """Prepare for a message that runs alone, because it may kill the process."""
+
+
+class Pool(Generic[M]):
+    """The state of both pools. The lock of the threads, or the event loop, protects it."""
+
+    is_async: bool
+
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+        """Create a pool in which `ahead` messages may wait for a worker."""
+        self.rules = rules
+        self.outcomes = outcomes
+        self.control = control
+        self.schedule: Schedule[M] = Schedule(rules.backoff)
+        self.done = self.failed = 0
+        # Called with these two numbers after each message.
+        self.report: Callable[[int, int], object] | None = None
+        self._most = rules.workers + ahead
+        # A loop that has waited adds several messages, because each wait costs time.
+        self._low = self._most - ahead // 4
+
+    def start(self) -> None:
+        """Start the workers."""
+        raise NotImplementedError
+
+    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+        """Add a message."""
+        raise NotImplementedError
+
+    def drop(self, which: Callable[[M], bool]) -> None:
+        """Forget these messages. Those that are in work end with their current try."""
+        raise NotImplementedError
+
+    def count_failed(self) -> None:
+        """Count a message that was given up without a try."""
+        raise NotImplementedError
+
+    async def wait(self, condition: Callable[[], object]) -> bool:
+        """Wait for a moment, or until the condition holds. Returns whether it does."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """End the workers, without waiting. Tasks are cancelled, and threads end after their current try."""
+        raise NotImplementedError
+
+    async def result(self, returned: Any) -> Any:
+        """Return the result of a client's method, which has blocked for threads and is awaited for tasks."""
+        return await returned if self.is_async else returned
+
+    def is_full(self) -> bool:
+        """Return whether the loop must wait before it adds messages."""
+        return self._has(self._most)
+
+    def has_room(self) -> bool:
+        """Return whether a loop that has waited may go on."""
+        return not self._has(self._low) or self.control.is_stopping
+
+    def is_idle(self) -> bool:
+        """Return whether the work is over: no message is left, or the tries before a stop have ended."""
+        control, schedule = self.control, self.schedule
+        return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
+
+    def _has(self, messages: int) -> bool:
+        """Return whether this many messages are left, too many wait for another try, or one runs alone."""
+        schedule, failed = self.schedule, self.schedule.failed
+        return schedule.size - failed >= messages or failed >= PATIENCE * self.rules.workers or bool(schedule.alone)
+
+    async def _after_failure(self, task: Task[M], error: BaseException) -> bool | None:
+        """Handle the exception of a handler. Returns `None` for another try, and `False` if there is none."""
+        message = task.message
+        if isinstance(error, asyncio.CancelledError):
+            cause, error = error, RuntimeError(f"the handler raised {error!r}")
+            error.__cause__ = cause
+        if isinstance(error, WrongHandler):
+            raise error.error
+        if not isinstance(error, Exception):
+            if not isinstance(error, KeyboardInterrupt):
+                self.outcomes.crashed(message)
+            raise error
+        place = f"{message.topic}-{message.partition} at offset {message.offset}"
+        if self.outcomes.is_decided(message):
+            LOG.warning("%s was decided by its handler, which then failed: %r", place, error)
+        elif task.failures < self.rules.retries:
+            LOG.info("%s failed and is tried again: %r", place, error)
+            return None
+        await self.outcomes.give_up(message, error, task.failures + 1)
+        return False
+
+    def _end(self, task: Task[M], is_done: bool | None) -> None:
+        """Note the end of a try: the message is done, given up (`False`), or tried again (`None`)."""
+        if is_done is None:
+            self.schedule.again(task, time.monotonic())
+            return
+        self.schedule.end(task)
+        self._count(is_done=is_done)
+
+    def _count(self, *, is_done: bool) -> None:
+        self.done += is_done
+        self.failed += not is_done
+        if self.report is not None:
+            try:
+                self.report(self.done, self.failed)
+            except BaseException as error:  # the caller raises it
+                self.control.stop(error)
+
+
+class Threads(Pool[M]):
+    """A pool of threads."""
+
+    is_async = False
+
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+        """Create a pool in which `ahead` messages may wait for a worker."""
+        super().__init__(rules, ahead, outcomes, control)
+        self._lock = threading.Lock()
+        self._idle = threading.Condition(self._lock)
+        self._loop = threading.Condition(self._lock)
+        # What the loop waits for. Workers wake it only then.
+        self._awaited: Callable[[], object] | None = None
+
+    def start(self) -> None:
+        """Start the threads."""
+        for number in range(self.rules.workers):
+            threading.Thread(target=self._work, name=f"strandline-worker-{number}", daemon=True).start()
+
+    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+        """Add a message."""
+        with self._lock:
+            self.schedule.add(message, lane, alone=alone)
+            self._idle.notify()
+
+    def drop(self, which: Callable[[M], bool]) -> None:
+        """Forget these messages."""
+        with self._lock:
+            self.schedule.drop(which)
+
+    def count_failed(self) -> None:
+        """Count a message that was given up without a try."""
+        with self._lock:
+            self._count(is_done=False)
+
+    async def wait(self, condition: Callable[[], object]) -> bool:
+        """Block for a moment, or until the condition holds."""
+        with self._lock:
+            self._awaited = condition
+            holds = self._loop.wait_for(condition, TICK)
+            self._awaited = None
+            return bool(holds)
+
+    def close(self) -> None:
+        """End the threads after their current try."""
+        self.control.stop()
+        with self._lock:
+            self._idle.notify_all()
+
+    def _work(self) -> None:
+        CURRENT.set(self.control)
+        handler, outcomes = self.rules.handler, self.outcomes
+        task, is_done = None, None
+        while (task := self._next(task, is_done)) is not None:
+            message = task.message
+            try:
+                if task is self.schedule.alone:
+                    complete(outcomes.isolate())
+                try:
+                    if (result := handler(message)) is not None:
+                        wait_for(result)
+                except BaseException as error:  # it may belong to the message
+                    is_done = complete(self._after_failure(task, error))
+                    continue
+                if not outcomes.finish(message):
+                    complete(outcomes.give_up(message, None, task.failures + 1))
+                is_done = True
+            except BaseException as error:  # the caller raises it
+                self.control.stop(error)
+                is_done = None
+
+    def _next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
+        """Note the end of a try, and return the next task; `None` if the work stops."""
+        schedule = self.schedule
+        with self._lock:
+            if ended is not None:
+                was_alone = ended is schedule.alone
+                self._end(ended, is_done)
+                if is_done is None or was_alone:
+                    # Waiting workers must learn when the next try is due.
+                    self._idle.notify_all()
+                if self._awaited is not None and self._awaited():
+                    self._loop.notify()
+            while not self.control.is_stopping:
+                now = time.monotonic()
+                if (task := schedule.next(now)) is not None:
+                    return task
+                self._idle.wait(schedule.rest(now))
+            return None
+
+
+class _Bell:
+    """Wakes tasks of one event loop."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    async def wait(self, seconds: float | None = None) -> None:
+        loop = asyncio.get_running_loop()
+        waiting: asyncio.Future[None] = loop.create_future()
+        self._waiting.append(waiting)
+        timer = None if seconds is None else loop.call_later(seconds, self._expire, waiting)
+        try:
+            await waiting
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def ring(self) -> None:
+        while self._waiting:
+            if self._wake(self._waiting.popleft()):
+                return
+
+    def ring_all(self) -> None:
+        while self._waiting:
+            self._wake(self._waiting.popleft())
+
+    def _expire(self, waiting: asyncio.Future[None]) -> None:
+        if self._wake(waiting):
+            self._waiting.remove(waiting)
+
+    @staticmethod
+    def _wake(waiting: asyncio.Future[None]) -> bool:
+        if waiting.done():
+            return False
+        waiting.set_result(None)
+        return True
+
+
+class Tasks(Pool[M]):
+    """A pool of tasks in the running event loop."""
+
+    is_async = True
+
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+        """Create a pool in which `ahead` messages may wait for a worker."""
+        super().__init__(rules, ahead, outcomes, control)
+        self._idle = _Bell()
+        self._loop = _Bell()
+        self._awaited: Callable[[], object] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_closed = False
+
+    def start(self) -> None:
+        """Start the tasks."""
+        for _ in range(self.rules.workers):
+            self._tasks.append(asyncio.create_task(self._work()))
+            self._tasks[-1].add_done_callback(self._ended)
+
+    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+        """Add a message."""
+        self.schedule.add(message, lane, alone=alone)
+        self._idle.ring()
+
+    def drop(self, which: Callable[[M], bool]) -> None:
+        """Forget these messages."""
+        self.schedule.drop(which)
+
+    def count_failed(self) -> None:
+        """Count a message that was given up without a try."""
+        self._count(is_done=False)
+
+    async def wait(self, condition: Callable[[], object]) -> bool:
+        """Wait for a moment, or until the condition holds."""
+        if not condition():
+            self._awaited = condition
+            await self._loop.wait(TICK)
+        return bool(condition())
+
+    def is_idle(self) -> bool:
+        """Return whether the work is over. Cancelled handlers may still clean up."""
+        if self._is_closed:
+            return all(task.done() for task in self._tasks) or self.control.is_abandoned
+        return super().is_idle()
+
+    def close(self) -> None:
+        """Cancel the tasks."""
+        self.control.stop()
+        if not self._is_closed:
+            for task in self._tasks:
+                task.cancel()
+            self._is_closed = True
+
+    def _ended(self, worker: asyncio.Task[None]) -> None:
+        # A task may be cancelled before its first step. An interrupt in its last one has left the event loop already.
+        if not worker.cancelled():
+            worker.exception()
+        self.control.stop()
+        self._loop.ring()
+
+    async def _work(self) -> None:
+        task = None
+        try:
+            CURRENT.set(self.control)
+            schedule, suspended = self.schedule, time.monotonic()
+            while not self.control.is_stopping:
+                now = time.monotonic()
+                if now - suspended > SLICE:
+                    # The loop must poll and commit, even if no handler ever suspends.
+                    await asyncio.sleep(0)
+                    suspended = time.monotonic()
+                elif (task := schedule.next(now)) is None:
+                    await self._idle.wait(schedule.rest(now))
+                    suspended = time.monotonic()
+                else:
+                    was_alone = task is schedule.alone
+                    is_done = await self._try(task)
+                    self._end(task, is_done)
+                    if is_done is None or was_alone:
+                        self._idle.ring_all()
+                    if self._awaited is not None and self._awaited():
+                        self._loop.ring()
+        except BaseException as error:  # the caller raises it
+            self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
+            if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
+                self.close()
+            if task is not None:
+                self.schedule.running.discard(task)
+
+    async def _try(self, task: Task[M]) -> bool | None:
+        message = task.message
+        if task is self.schedule.alone:
+            await self.outcomes.isolate()
+        try:
+            await await_for(self.rules.handler(message))
+        except BaseException as error:  # it may belong to the message
+            if isinstance(error, asyncio.CancelledError):
+                await self._after_cancellation()
+            if self._is_closed or isinstance(error, GeneratorExit):
+                # The handler was cancelled, whatever it has raised then.
+                raise asyncio.CancelledError from error
+            return await self._after_failure(task, error)
+        if not self.outcomes.finish(message):
+            await self.outcomes.give_up(message, None, task.failures + 1)
+        return True
+
+    async def _after_cancellation(self) -> None:
+        """Let the loop close the pool if it was cancelled too, as all tasks are at the end of `asyncio.run`."""
+        for _ in range(3):
+            if not self._is_closed:
+                await asyncio.sleep(0)
+        if not self._is_closed and (uncancel := getattr(asyncio.current_task(), "uncancel", None)):
+            uncancel()

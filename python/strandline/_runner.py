@@ -1,0 +1,130 @@
+"""What `run` and `process` have in common: the start and the end of their loop, with threads and with asyncio."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Generic
+
+from strandline._control import Supervisor, complete, terminable
+from strandline._dead_letters import DeadLetters
+from strandline._pool import Tasks, Threads, Worked
+from strandline._progress import counted
+from strandline._schedule import M
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._control import Control
+    from strandline._pool import Pool, Rules
+    from strandline.scan import Progress
+
+
+class Runner(Generic[M]):
+    """One call of `run` or `process`. It is also the `Outcomes` of its pool."""
+
+    # How many messages may wait for a worker.
+    ahead = 0
+
+    def __init__(self, rules: Rules, control: Control, *, is_async: bool) -> None:
+        """Check the rules, and create the pool."""
+        rules.check(is_async=is_async)
+        self.control = control
+        outcomes: Any = self
+        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, self.ahead, outcomes, control)
+        self.supervisor = None if is_async else Supervisor(control)
+        self.dead_letters: DeadLetters | None = None
+
+    async def feed(self) -> None:
+        """Give the pool messages until there are no more and all are done, or until the control stops."""
+        raise NotImplementedError
+
+    async def drain(self) -> None:
+        """Wait for the tries that have begun, and report what is done. This may be called again."""
+        raise NotImplementedError
+
+    def detach(self) -> None:
+        """Give back the messages that are not done, without waiting. This may be called again."""
+        raise NotImplementedError
+
+    async def close(self) -> None:
+        """Close the queue or the consumer, if it ends with this call. This may be called again."""
+        raise NotImplementedError
+
+    def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
+        """Run the loop with threads. `names` are those of the progress bar and of its unit."""
+        supervisor = self.supervisor or Supervisor(self.control)
+        with terminable(self.control):
+            try:
+                complete(self._prepare(dead_letter, producer))
+                with counted(progress, *names) as self.pool.report:
+                    supervisor.run(self._loop)
+            finally:
+                complete(self._close())
+        return Worked(self.pool.done, self.pool.failed)
+
+    async def run_later(
+        self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
+    ) -> Worked:
+        """Run the loop with tasks."""
+        with terminable(self.control):
+            try:
+                await self._prepare(dead_letter, producer)
+                with counted(progress, *names) as self.pool.report:
+                    await self._loop()
+            finally:
+                await self._close()
+        if self.control.error is not None:
+            raise self.control.error
+        return Worked(self.pool.done, self.pool.failed)
+
+    async def _prepare(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
+        if dead_letter is not None:
+            self.dead_letters = DeadLetters(dead_letter, producer(), self.control, is_async=self.pool.is_async)
+            await self.dead_letters.check()
+
+    async def _loop(self) -> None:
+        """Run the loop. Its errors go to the control.
+
+        In an event loop, `KeyboardInterrupt` may come at any line and a cancellation at any `await`. So each step of
+        the end is attempted twice.
+        """
+        try:
+            try:
+                self.pool.start()
+                await self.feed()
+                self.control.stop()
+                await self.drain()
+            except GeneratorExit:
+                raise
+            except BaseException as error:  # the caller raises it
+                self.fail(error)
+                try:
+                    await self.drain()
+                except BaseException as second:  # the caller raises the first
+                    self.fail(second)
+                    if not isinstance(second, Exception):
+                        raise
+        finally:
+            try:
+                self._end()
+            finally:
+                self._end()
+
+    def fail(self, error: BaseException) -> None:
+        """Stop because of an error of the loop. An interrupt or a cancellation cancels the tasks."""
+        if isinstance(self.control.error, KeyboardInterrupt) and isinstance(error, Exception):
+            # With threads Ctrl-C is not raised, so it must not hide that the last commit has failed.
+            self.control.error = error
+        self.control.stop(error)
+        if not isinstance(error, Exception):
+            self.pool.close()
+
+    def _end(self) -> None:
+        self.pool.close()
+        self.detach()
+
+    async def _close(self) -> None:
+        try:
+            await self.close()
+        finally:
+            if self.dead_letters is not None:
+                await self.dead_letters.close()

@@ -1,0 +1,140 @@
+"""The group of a queue in Python, on the command line, in the console, the doctor and the metrics."""
+
+import json
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline.errors import GroupIdNotFoundError, NonEmptyGroupError, UnknownTopicOrPartitionError
+
+WAIT = 60
+
+
+def groups(cluster: sl.Cluster, *arguments: str, code: int = 0) -> str:
+    command = [sys.executable, "-m", "strandline", "groups", *arguments, "-b", cluster.bootstrap_servers]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT, check=False)
+    assert done.returncode == code, done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.fixture(scope="module")
+def busy() -> Iterator[sl.Cluster]:
+    """Three brokers and a queue of ten jobs: one is locked, two are accepted, one is rejected, and six wait."""
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("emails", replication_factor=1)
+        with cluster.producer() as producer, cluster.queue("emails", group_id="senders") as queue:
+            for number in range(4):
+                producer.send("emails", str(number))
+            jobs: list[Any] = [queue.next(WAIT) for _ in range(4)]
+            queue.stop()
+            for job, decision in zip(jobs[1:], ["accept", "reject", "accept"], strict=True):
+                getattr(job, decision)()
+            # The decisions end the fetch that waits, and a stopped queue sends no other.
+            queue._native.flush()
+            for number in range(4, 10):
+                producer.send("emails", str(number)).result()
+            yield cluster
+
+
+def test_python_shows_the_jobs(busy: sl.Cluster) -> None:
+    group = busy.group("senders")
+    described = group.describe()
+    assert (described.protocol_type, [m.assignment for m in described.members]) == ("share", [[("emails", 0)]])
+    assert group.jobs() == {("emails", 0): sl.types.JobCounts(start=0, lag=7, waiting=6, locked=1, given_up=1)}
+    assert [(*lag, lag.records) for lag in group.lag().values()] == [(0, 10, 7)]
+    sentence = "Stable, 1 member, 1 partition, 7 jobs to do (6 waiting, 1 locked), 1 given up"
+    assert repr(group) == f"Group 'senders': {sentence}"
+    assert sentence in group._repr_html_()
+    assert ">given up<" in group._repr_html_()
+    with pytest.raises(GroupIdNotFoundError):
+        busy.group("sender").jobs()
+    assert busy.group("sender").lag() == {}
+
+
+def test_the_command_shows_the_jobs(busy: sl.Cluster) -> None:
+    row = json.loads(groups(busy, "describe", "senders", "--json"))
+    numbers = {"start_offset": 0, "log_end_offset": 10, "lag": 7, "waiting": 6, "locked": 1, "given_up": 1}
+    assert row == {"group": "senders", "topic": "emails", "partition": 0, "members": 1, **numbers}
+    text = groups(busy, "describe", "senders")
+    assert text.startswith("Share group senders: Stable, 1 member\n")
+    assert busy.group("senders").describe().members[0].member_id in text
+
+
+def test_the_doctor_judges_the_jobs(busy: sl.Cluster) -> None:
+    busy.create_topic("letters")
+    found = {finding.code: finding.text for finding in busy.doctor(topic="emails", group="senders").findings}
+    assert found["group-lag"] == "Share group senders has 1 member and 7 jobs to do in emails: 6 waiting, 1 locked."
+    assert "has given up 1 job" in found["jobs-given-up"]
+    assert "has never read topic letters" in repr(busy.doctor(topic="letters", group="senders"))
+
+
+def test_the_console_shows_the_jobs(busy: sl.Cluster) -> None:
+    with busy.console() as console:
+        base, _, query = console.url.partition("?")
+
+        def get(path: str) -> Any:
+            with urllib.request.urlopen(f"{base.rstrip('/')}/api/{path}&{query}", timeout=WAIT) as response:
+                return json.load(response)
+
+        [row] = get("groups?search=senders")["rows"]
+        group = get("group?id=senders")
+    assert (row["members"], row["topics"], row["lag"]) == (1, ["emails"], 7)
+    assert (group["lag"], group["jobs"]) == (7, {"waiting": 6, "locked": 1, "given_up": 1})
+    assert group["partitions"]["rows"][0]["jobs"] == group["jobs"]
+
+
+def test_the_metrics_count_the_jobs(busy: sl.Cluster) -> None:
+    frame = busy.metrics().to_polars().filter(consumergroup="senders", topic="emails", partition="0")
+    values = dict(frame.select("name", "value").iter_rows())
+    assert values["kafka_consumergroup_lag"] == 7
+    assert (values["strandline_sharegroup_locked"], values["strandline_sharegroup_given_up_total"]) == (1, 1)
+
+
+def test_a_queue_is_reset_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    name = topic.name
+    with cluster.producer() as producer:
+        for number in range(5):
+            producer.send(name, str(number))
+
+    def first() -> int:
+        with cluster.queue(name, group_id=name) as queue:
+            job = queue.next(WAIT)
+            assert job is not None
+            job.accept()
+            with pytest.raises(NonEmptyGroupError):
+                cluster.admin().alter_offsets(name, {(name, 0): 0})
+            return job.offset
+
+    assert first() == 0
+    assert "has no members and 4 jobs to do" in repr(cluster.doctor(group=name))
+    row = json.loads(groups(cluster, "reset", name, "--topic", name, "--to", "3", "--execute", "--json"))
+    assert (row["current_offset"], row["new_offset"], first()) == (1, 3, 3)
+    cluster.admin().alter_offsets(name, {(name, 0): 2})
+    assert first() == 2
+    groups(cluster, "delete", name)
+    assert "GROUP_ID_NOT_FOUND" in groups(cluster, "describe", name, code=1)
+    assert first() == 0
+
+
+def test_each_dead_letter_of_a_group_is_sent_back_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    name, dead = topic.name, f"{topic.name}.dead"
+    with cluster.producer() as producer:
+        producer.send(name, "deleted").result()
+        producer.send(name, "kept", key="k", headers={"h": "v"}).result()
+        cluster.admin().delete_records({(name, 0): 1})
+        # These letters have no copy of their record, as the broker writes them by default.
+        for group, offset in [(name, 0), (name, 1), ("another", 1)]:
+            origin = {"topic": name, "partition": "0", "offset": str(offset), "group": group}
+            producer.send(dead, None, headers={f"__dlq.errors.{key}": text for key, text in origin.items()})
+    printed = groups(cluster, "redrive", name, "--from", dead, "--json")
+    assert json.loads(printed.splitlines()[0]) == {"group": name, "topic": dead, "sent": 1, "skipped": 1}
+    assert cluster.group(name).redrive(dead) == (0, 0)
+    with cluster.consumer(name, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        assert [(m.key, m.value, list(m.headers)) for m in consumer] == [(b"k", b"kept", [("h", b"v")])] * 2
+    with pytest.raises(UnknownTopicOrPartitionError, match="dead-letter topic missing"):
+        cluster.group(name).redrive("missing")

@@ -1,0 +1,301 @@
+"""The rules of `run` and `process`, with threads and asyncio, whatever stops them and wherever.
+
+A model records what the handlers have done. After each stop the group's state is compared with it. With
+`STRANDLINE_SOAK=1` there are many more examples, and no line is left out.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import os
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, Phase, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
+
+import strandline as sl
+from strandline import _jobs, _ledger, _pool
+
+IS_SOAK = os.environ.get("STRANDLINE_SOAK") == "1"
+PACKAGE = str(Path(sl.__file__).parent)
+LOOP = {"_control", "_dead_letters", "_handlers", "_jobs", "_ledger", "_pool", "_process", "_runner", "_schedule"}
+FILES = {f"{PACKAGE}/{name}.py" for name in LOOP}
+KINDS = ["process", "async process", "run", "async run"]
+KEYS = 3
+NAMES = itertools.count()
+
+Line = tuple[str, int]
+
+
+class FailureError(Exception):
+    """The error of a handler."""
+
+
+@contextlib.contextmanager
+def interrupted(chooses: Callable[[Line], bool]) -> Iterator[None]:
+    """Raise `KeyboardInterrupt` in this thread at the first line of the library that is chosen, as Ctrl-C does."""
+
+    def trace(frame: FrameType, event: str, _argument: object) -> Any:
+        if frame.f_code.co_filename not in FILES:
+            return None
+        if event == "line" and chooses((frame.f_code.co_filename, frame.f_lineno)):
+            # Python removes a trace function that raises.
+            raise KeyboardInterrupt
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        with contextlib.suppress(KeyboardInterrupt):
+            yield
+    finally:
+        sys.settrace(before)
+
+
+class Workload:
+    """A topic of numbers, a group that processes them, and the model of what it has done."""
+
+    def __init__(self, cluster: sl.Cluster, kind: str, topic: str | None = None, count: int = 0) -> None:
+        self.cluster, self.kind = cluster, kind
+        self.group = f"model-{next(NAMES)}"
+        self.topic = topic or cluster.create_topic(self.group).name
+        self.count = count
+        # The offsets for which the handler has returned, in that order.
+        self.done: list[int] = []
+        # How many messages may have been done twice: asyncio can be interrupted just after a handler has returned.
+        self.repeats = 0
+        self.most_deliveries = 1
+
+    def produce(self, count: int) -> None:
+        with self.cluster.producer() as producer:
+            for number in range(self.count, self.count + count):
+                producer.send(self.topic, str(number), key=str(number % KEYS))
+        self.count += count
+
+    def work(self, how: str = "end", after: int = 0, workers: int = 2) -> None:
+        """Run until all is done, or until the stop `how` comes with the try after `after` others."""
+        if self.kind.endswith("run") and len(set(self.done)) == self.count:
+            return
+        tries, closers = itertools.count(), []
+        failing: set[int] = set()
+        options: dict[str, Any] = {"workers": workers, "retries": 1, "backoff": 0}
+        if how == "stop before a retry":
+            options.update(backoff=60)
+        client = self.client()
+
+        def begin(message: Any) -> bool:
+            """Return whether the stop comes now."""
+            self.most_deliveries = max(self.most_deliveries, getattr(message, "deliveries", 1))
+            is_due = next(tries) == after
+            if is_due and how == "fail" and self.kind.endswith("process"):
+                failing.add(message.offset)
+            if is_due and how == "cancelled handler":
+                raise asyncio.CancelledError
+            if message.offset in failing or (is_due and how == "fail"):
+                raise FailureError
+            return is_due
+
+        def end(message: sl.Message) -> None:
+            self.done.append(message.offset)
+            if self.kind.endswith("run") and len(set(self.done)) == self.count:
+                client.stop()
+
+        def handle(message: sl.Message) -> None:
+            if begin(message):
+                if how == "close":
+                    closers.append(threading.Thread(target=client.close))
+                    closers[-1].start()
+                elif how == "cancel":
+                    raise KeyboardInterrupt
+                elif how == "stop before a retry":
+                    client.close()
+                    raise FailureError
+            end(message)
+
+        async def main() -> None:
+            running = asyncio.current_task()
+            assert running is not None
+            closing = []
+
+            async def handle(message: sl.Message) -> None:
+                if begin(message):
+                    if how == "close":
+                        closing.append(asyncio.create_task(client.close()))
+                    elif how == "cancel":
+                        running.cancel()
+                        await asyncio.Event().wait()
+                    elif how == "stop before a retry":
+                        await client.close()
+                        raise FailureError
+                await asyncio.sleep(0)
+                end(message)
+
+            async with client:
+                await getattr(client, self.kind.split()[-1])(handle, **options)
+
+        with contextlib.suppress(FailureError, asyncio.CancelledError):
+            if self.kind.startswith("async"):
+                asyncio.run(main())
+            else:
+                with client:
+                    getattr(client, self.kind)(handle, **options)
+        for closer in closers:
+            closer.join()
+
+    def client(self) -> Any:
+        prefix = "async_" if self.kind.startswith("async") else ""
+        if self.kind.endswith("run"):
+            # The timeout ends only a run that has lost a job.
+            return getattr(self.cluster, f"{prefix}queue")(self.topic, group_id=self.group, idle_timeout=5)
+        options = {"group_id": self.group, "auto_offset_reset": "earliest", "stop_at_end": True}
+        return getattr(self.cluster, f"{prefix}consumer")(self.topic, **options)
+
+    def check(self) -> None:
+        """Check the rules that hold at every moment."""
+        done = set(self.done)
+        for lag in self.cluster.group(self.group).lag().values():
+            assert done >= set(range(lag.committed)), "a message is committed that is not done"
+            if self.kind.endswith("run"):
+                assert self.count - lag.records <= len(done), "a job is accepted that is not done"
+        assert len(self.done) - len(done) <= self.repeats, f"done again: {Counter(self.done).most_common(3)}"
+        assert self.most_deliveries == 1, "an orderly stop has used up a delivery"
+        for key in range(KEYS if self.kind.endswith("process") else 0):
+            of_key = [offset for offset in dict.fromkeys(self.done) if offset % KEYS == key]
+            assert of_key == list(range(key, self.count, KEYS))[: len(of_key)], "a key is out of order"
+
+    def finish(self) -> None:
+        self.work()
+        self.check()
+        assert set(self.done) == set(range(self.count)), "a message is lost"
+
+
+def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = True) -> None:
+    """Run random sequences of new messages and of stops."""
+    stops = ["close", "cancel", "fail", "cancelled handler", "stop before a retry"]
+
+    class Machine(RuleBasedStateMachine):
+        def __init__(self) -> None:
+            super().__init__()
+            self.load = Workload(cluster, kind)
+
+        @initialize(count=st.integers(8, 40))
+        def begin(self, count: int) -> None:
+            self.load.produce(count)
+
+        @rule(count=st.integers(1, 20), how=st.sampled_from(stops), after=st.integers(0, 6), workers=st.integers(1, 4))
+        def stop(self, count: int, how: str, after: int, workers: int) -> None:
+            self.load.produce(count)
+            self.load.work(how, after, workers)
+
+        @rule(lines=st.integers(0, 600), workers=st.integers(1, 4))
+        def interrupt(self, lines: int, workers: int) -> None:
+            seen = itertools.count()
+            self.load.repeats += kind.startswith("async")
+            with interrupted(lambda _: next(seen) == lines):
+                self.load.work(workers=workers)
+
+        @invariant()
+        def rules_hold(self) -> None:
+            self.load.check()
+
+        def teardown(self) -> None:
+            if sys.exc_info()[1] is None:
+                self.load.finish()
+
+    options = settings(
+        max_examples=examples,
+        stateful_step_count=6,
+        derandomize=True,
+        database=None,
+        deadline=None,
+        report_multiple_bugs=False,
+        phases=[Phase.generate, Phase.shrink] if shrinks else [Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    run_state_machine_as_test(Machine, settings=options)  # type: ignore[no-untyped-call]
+
+
+def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES, step: int = 1) -> int:
+    """Interrupt a new group at each line that the calling thread runs, and let it finish. Returns their number.
+
+    With a `step`, lines are left out.
+    """
+    first = Workload(cluster, kind)
+    first.produce(6)
+    lines: dict[Line, None] = {}
+    with interrupted(lambda line: bool(lines.setdefault(line))):
+        first.work("cancelled handler", 1)
+    chosen = [line for line in lines if line[0] in files]
+    for line, visit in itertools.product(chosen[::step], range(3 if IS_SOAK else 1)):
+        load, visits = Workload(cluster, kind, first.topic, first.count), itertools.count()
+        load.repeats = kind.startswith("async")
+        try:
+            with interrupted(lambda at: at == line and next(visits) == visit):  # noqa: B023
+                load.work("cancelled handler", 1)
+            load.check()
+            load.finish()
+        except AssertionError as error:
+            sentence = f"after an interrupt at {line[0]}:{line[1]}: {error}"
+            raise AssertionError(sentence) from error
+    return len(chosen)
+
+
+# An interrupt may come between the creation of a coroutine and its first step.
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+
+
+@pytest.mark.timeout(3000 if IS_SOAK else 300)
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_rules_hold_after_any_stops(cluster: sl.Cluster, kind: str) -> None:
+    explore(cluster, kind, 300 if IS_SOAK else 4)
+
+
+@pytest.mark.timeout(3000 if IS_SOAK else 300)
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_rules_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
+    # An event loop runs the whole loop in the calling thread: about 500 lines.
+    step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5
+    assert interrupt_each_line(cluster, kind, step=step) > 50
+
+
+def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    positions = _ledger.Ledger.positions
+
+    def without_inbox(ledger: _ledger.Ledger) -> object:
+        ledger.inbox.clear()
+        return positions(ledger)
+
+    monkeypatch.setattr(_ledger.Ledger, "positions", without_inbox)
+    with pytest.raises(AssertionError, match="a message is committed that is not done"):
+        interrupt_each_line(cluster, "async process", {_ledger.__file__})
+
+
+def test_a_key_that_goes_on_after_a_failure_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    after_failure = _pool.Pool._after_failure
+
+    async def frees_the_lane(pool: Any, task: Any, error: BaseException) -> bool | None:
+        with contextlib.suppress(FailureError):
+            return await after_failure(pool, task, error)
+        return False
+
+    monkeypatch.setattr(_pool.Pool, "_after_failure", frees_the_lane)
+    with pytest.raises(AssertionError, match="a key is out of order"):
+        explore(cluster, "process", 100, shrinks=False)
+
+
+def test_a_stop_that_uses_up_deliveries_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def releases(runner: _jobs.JobRunner) -> None:
+        runner.native.close()
+        runner.ended.set()
+
+    monkeypatch.setattr(_jobs.JobRunner, "detach", releases)
+    with pytest.raises(AssertionError, match="an orderly stop has used up a delivery"):
+        explore(cluster, "run", 100, shrinks=False)
