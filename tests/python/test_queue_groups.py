@@ -1,6 +1,8 @@
 """The group of a queue in Python, on the command line, in the console, the doctor and the metrics."""
 
 import json
+import socket
+import struct
 import subprocess
 import sys
 import urllib.request
@@ -138,3 +140,35 @@ def test_each_dead_letter_of_a_group_is_sent_back_once(cluster: sl.Cluster, topi
         assert [(m.key, m.value, list(m.headers)) for m in consumer] == [(b"k", b"kept", [("h", b"v")])] * 2
     with pytest.raises(UnknownTopicOrPartitionError, match="dead-letter topic missing"):
         cluster.group(name).redrive("missing")
+
+
+def join_streams_group(cluster: sl.Cluster, group: str, topic: str) -> None:
+    """Send the first StreamsGroupHeartbeat of a program that reads one topic. No Python client has this request."""
+
+    def text(value: str) -> bytes:
+        return bytes([len(value) + 1]) + value.encode()
+
+    null, empty, one, no_tags = b"\x00", b"\x01", b"\x02", b"\x00"
+    header = struct.pack(">hhih", 88, 0, 1, 6) + b"thread" + no_tags
+    member = text(group) + text("member") + struct.pack(">ii", 0, 0) + 2 * null + struct.pack(">i", 30_000)
+    subtopology = text("0") + one + text(topic) + 5 * empty + no_tags
+    topology = b"\x01" + struct.pack(">i", 0) + one + subtopology + no_tags
+    request = header + member + topology + 3 * empty + text("process") + b"\xff" + 3 * null + b"\x00" + no_tags
+    host, port = cluster.bootstrap_servers.split(":")
+    with socket.create_connection((host, int(port)), WAIT) as connection, connection.makefile("rb") as responses:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        # The size, the correlation id, the tags and the throttle time are before the error code.
+        assert responses.read(15)[13:] == b"\x00\x00"
+
+
+def test_a_streams_group_has_the_partitions_of_its_tasks() -> None:
+    with sl.Cluster(config={"group.streams.initial.rebalance.delay.ms": 0}) as cluster:
+        with cluster.producer() as producer:
+            producer.send("lines", "one")
+        cluster.admin().alter_offsets("counter", {("lines", 0): 0})
+        join_streams_group(cluster, "counter", "lines")
+        described = cluster.group("counter").describe()
+        assert (described.protocol_type, [m.assignment for m in described.members]) == ("streams", [[("lines", 0)]])
+        row = json.loads(groups(cluster, "describe", "counter", "--json"))
+        assert (row["topic"], row["member"]) == ("lines", "member")
+        assert "does not exist" not in repr(cluster.doctor(group="counter"))

@@ -17,7 +17,6 @@ use strandline::common::transport::Tcp;
 use strandline::config::{Scope, Values};
 use strandline::log::fs::memory::MemoryFs;
 use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::streams_group_heartbeat::{StreamsGroupHeartbeatRequest, Subtopology, Topology};
 use strandline::security::Security;
 use tokio::runtime::Runtime;
 
@@ -169,32 +168,4 @@ fn an_unreachable_bootstrap_server_is_found() {
     assert_eq!(done.status.code(), Some(1));
     assert!(stdout.starts_with(&format!("problem: Bootstrap server {nowhere} cannot be reached")), "{stdout}");
     assert_eq!(run(&["--no-such-option"]).status.code(), Some(2));
-}
-
-#[test]
-fn a_streams_group_is_described_with_the_partitions_of_its_tasks() {
-    let mut patient = Patient::new(&[("group.streams.initial.rebalance.delay.ms", "0")]);
-    let (doors, values) = patient.client();
-    let admin = Admin::new(doors, &values).unwrap();
-    let network = admin.network();
-    patient.runtime.block_on(network.topic(&"lines".into(), true, admin.timeout())).unwrap();
-    patient.runtime.block_on(admin.group_offsets("counter", None)).unwrap();
-    let reads = Subtopology { subtopology_id: "0".into(), source_topics: vec!["lines".into()], ..Default::default() };
-    let join = StreamsGroupHeartbeatRequest {
-        group_id: "counter".into(),
-        member_id: "thread".into(),
-        rebalance_timeout_ms: 30_000,
-        topology: Some(Topology { epoch: 0, subtopologies: vec![reads] }),
-        active_tasks: Some(Vec::new()),
-        standby_tasks: Some(Vec::new()),
-        warmup_tasks: Some(Vec::new()),
-        process_id: Some("process".into()),
-        ..Default::default()
-    };
-    let response = patient.wire.call(&join, 0).unwrap();
-    assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
-    let (_, group) = patient.runtime.block_on(admin.describe_groups(&["counter".to_owned()])).unwrap().remove(0);
-    let group = group.unwrap();
-    assert_eq!((group.protocol_type.as_str(), group.members.len()), ("streams", 1));
-    assert_eq!(group.members[0].assignment, [TopicPartition::new("lines", 0)]);
 }

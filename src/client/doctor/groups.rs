@@ -359,8 +359,12 @@ mod tests {
     #[test]
     fn a_coordinator_at_an_unreachable_address_is_not_a_second_problem() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
-        let mut facts =
-            with(GroupMoment { described: Err(error), committed: Ok(HashMap::new()), ends: HashMap::new() });
+        let mut facts = with(GroupMoment {
+            described: Err(error),
+            committed: Ok(HashMap::new()),
+            jobs: HashMap::new(),
+            ends: HashMap::new(),
+        });
         found(&facts, Code::NoCoordinator);
         facts.brokers = vec![(1, tried("kafka", Some(Failure::Refused)))];
         assert!(found(&facts, Code::NotChecked).contains("group g (this host cannot reach its coordinator)"));
