@@ -189,6 +189,7 @@ fn every_metric_is_reported_and_documented() {
     wire.produce("ships", batch(&["a"]));
     commit(&mut wire, "billing", "flights", 0);
     push(&mut wire);
+    let _member = crate::share_groups::read_as_member(Wire::connect(served.broker.address()), "flights");
     // The table is found after a second at most.
     let deadline = Instant::now() + Duration::from_secs(30);
     let mut text = served.metrics();

@@ -87,6 +87,14 @@ impl Drop for Server {
     }
 }
 
+/// Joins the group and fetches once. The broker has the share partitions as long as the returned connection is open.
+pub(crate) fn read_as_member(wire: Wire, topic: &str) -> Wire {
+    let mut member = Member::join_on(wire, "reader", topic);
+    let request = member.request(0);
+    assert_eq!(member.wire.call(&request, 2).unwrap().error_code, ErrorCode::NONE);
+    member.wire
+}
+
 /// A member of the group.
 struct Member {
     wire: Wire,
@@ -98,7 +106,10 @@ struct Member {
 
 impl Member {
     fn join(server: &Server, id: &'static str, topic: &str) -> Member {
-        let mut wire = server.wire();
+        Member::join_on(server.wire(), id, topic)
+    }
+
+    fn join_on(mut wire: Wire, id: &'static str, topic: &str) -> Member {
         let response = beat(&mut wire, id, 0, Some(topic));
         assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
         let assignment = response.assignment.unwrap().topic_partitions.remove(0);
