@@ -209,9 +209,10 @@ def open_log(data_dir: str | PathLike[str], cluster_id: str | None = None, **opt
     ----------
     data_dir : path-like
         The broker's `log.dirs`, a snapshot (a folder, or a `.tar.zst` file), or the brokers' `object.store.url`:
-        "s3://BUCKET/FOLDER", "gs://...", "az://..." or "file:///FOLDER".
+        "s3://BUCKET/FOLDER", "gs://...", "az://..." or a folder.
     cluster_id : str, optional
-        The id of the cluster, if the object store has segments of several.
+        The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
+        restored cluster to an origin that has written nothing since.
     **options
         The options of the object store, such as `aws_endpoint`. Those in the environment apply too.
 
@@ -283,10 +284,19 @@ class _Connected:
         ----------
         name : str
         """
-    def diff(self, other: Cluster | Client, *, topics: list[str] | None = None, limit: int = 10_000) -> Differences:
+    def diff(
+        self,
+        other: Cluster | Client,
+        *,
+        topics: list[str] | None = None,
+        limit: int = 10_000,
+        ignore: list[str] | None = None,
+        by: Literal["offset", "key"] = "offset",
+    ) -> Differences:
         """Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
 
-        Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count.
+        Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count. The
+        column `name` has the parts in which two records differ, and `here` and `there` show the first of them.
 
         Parameters
         ----------
@@ -295,6 +305,13 @@ class _Connected:
             The topics to compare; by default all but internal ones.
         limit : int, default 10000
             The largest number of differences to return.
+        ignore : list of str, optional
+            What does not count: `"timestamp"`, `"offset"`, `"key"`, `"value"`, a header as in `"header:trace"`, or a
+            field of JSON values as in `"card.number"` or `"value.timestamp"`. Without offsets, the records of each
+            partition are matched in their order, and the offsets of groups are not compared.
+        by : {"offset", "key"}, default "offset"
+            With `"key"`, the records of each key are matched in their order, whatever their partitions and offsets.
+            This holds one topic of `other` in memory.
 
         Returns
         -------
@@ -670,7 +687,8 @@ class Cluster(_Connected):
         """Write a snapshot of this cluster, as of one moment during this call.
 
         It has what `fork` copies: records, groups, transactions, users, rights and configs. Read it with `open_log`, and
-        start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile.
+        start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile. Records that are only
+        in the object store are downloaded, so the snapshot does not depend on the store.
 
         Parameters
         ----------
@@ -709,7 +727,8 @@ class Cluster(_Connected):
         ----------
         data_dir : path-like, optional
             A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
-            copied otherwise. By default it is a temporary folder that is deleted when the copy is closed.
+            copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
+            what the copy has written to the object store.
         topics : list of str, optional
             The topics to copy; by default all. Groups, users and rights are always copied.
 
@@ -1225,10 +1244,10 @@ class Client(_Connected):
     ) -> None:
         """Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
 
-        It has the records with their offsets, timestamps and headers, the configs of the topics, the committed offsets of
-        groups, and the access control entries, quotas and users that this client may read. No cluster returns passwords, so
-        these users cannot log in until the new cluster sets new ones. A slice of production becomes the fixture of a test:
-        `Cluster(from_snapshot=...)`.
+        It has the records with their offsets, timestamps and headers, the configs of the topics, the offsets and configs
+        of all kinds of groups, and the access control entries, quotas and users that this client may read. No cluster
+        returns passwords, so these users cannot log in until the new cluster sets new ones. A slice of production becomes
+        the fixture of a test: `Cluster(from_snapshot=...)`.
 
         Parameters
         ----------
@@ -2511,7 +2530,13 @@ class Topic:
         """The number of records, counted as by `Admin.count_records`."""
     @property
     def size(self) -> int:
-        """The size of the records on disk in bytes, counted once regardless of the replication factor."""
+        """The size of the records in bytes, counted once regardless of the replication factor: `local_size` plus `remote_size`."""
+    @property
+    def local_size(self) -> int:
+        """The size of the records on the brokers' disks in bytes, counted once regardless of the replication factor."""
+    @property
+    def remote_size(self) -> int:
+        """The size of the records that are only in the object store in bytes. Apache Kafka does not report it, so it is 0."""
     def earliest_offsets(self) -> list[int]:
         """Return the offset of the first available record, for each partition in order."""
     def latest_offsets(self) -> list[int]:

@@ -31,8 +31,9 @@ class Differences:
     """What two clusters differ in: a table with one row for each difference, and none if they are equal.
 
     The columns are `what` ("topic", "partitions", "config", "offset" or "record"), `topic`, `partition`, the `offset`
-    of a record, the `name` of a config or of the group that committed an offset, and the value `here` and `there`: null
-    where there is none. Libraries with Arrow's PyCapsule interface accept the table directly, as in
+    of a record, a `name`, and the value `here` and `there`: null where there is none. The name is that of a config or
+    of a group. For two records it lists the parts that differ ("value", "key", "header:NAME", "timestamp"), of which
+    `here` and `there` show the first. Libraries with Arrow's PyCapsule interface accept the table directly, as in
     ``polars.DataFrame(differences)``.
     """
 

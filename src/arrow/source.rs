@@ -3,6 +3,7 @@
 //! A [`Source`] knows the partitions of one topic: their start and end offsets, lookups by time, and how to read a
 //! partition from an offset on ([`Cursor`]). It returns chunks of whole record batches, in the format of the log.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
@@ -91,17 +92,24 @@ pub struct LogSource {
     topic: String,
     topic_id: Uuid,
     partitions: BTreeMap<i32, LocalPartition>,
+    /// Deletes the files of the logs when it is dropped.
+    _files: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl LogSource {
     /// Creates a source from the logs of a topic, by partition.
     pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LogSource {
-        LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions }
+        LogSource { topic: topic.into(), topic_id: Uuid::ZERO, partitions, _files: None }
     }
 
     /// Returns the same source with the topic's id.
     pub fn with_id(self, topic_id: Uuid) -> LogSource {
         LogSource { topic_id, ..self }
+    }
+
+    /// Returns the same source, which keeps a temporary folder with its files until its last scan is dropped.
+    pub fn keeping(self, files: Arc<dyn Any + Send + Sync>) -> LogSource {
+        LogSource { _files: Some(files), ..self }
     }
 
     /// Opens a topic in the data dir of a stopped broker: all records of its logs, up to their ends. Also returns

@@ -87,12 +87,13 @@ use telemetry::Telemetry;
 
 pub use crate::config::listener::Role as Listener;
 pub use connection::{Connection, Identity, Reply, ReplyFuture};
-pub use coordinators::settling::{AsOf, SettleError, Settled, settle, write_offsets};
+pub use coordinators::settling::{AsOf, GroupPositions, SettleError, Settled, Unsettled, settle, write_positions};
 pub use cut::{BrokerCut, CopiedPartition, is_copied};
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
 pub use request_faults::{RequestFault, RequestFaults};
 pub use start::{BrokerOptions, OpenError, has_started_before};
+pub use tiered::is_tiered;
 
 /// Returns the APIs that a broker serves to clients, and so advertises.
 pub fn served_apis() -> impl Iterator<Item = ApiKey> {

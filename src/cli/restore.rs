@@ -4,14 +4,18 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::connect;
 use super::output::counted;
+use super::restore_topics::store_options;
 use super::{Failure, datetime};
 use crate::arrow::scan::Position;
 use crate::cluster::BrokerSettings;
 use crate::common::clock::SystemClock;
 use crate::common::ids::{NodeId, Timestamp};
-use crate::log::fs::{FileSystem, RealFs, with_suffix};
-use crate::snapshot::{Manifest, is_archive, unpack};
+use crate::log::fs::RealFs;
+use crate::snapshot::{Manifest, Workspace, check_references, is_archive, unpack};
+use crate::store::Store;
+use crate::tiered::Files;
 
 #[derive(Debug, Args)]
 #[command(
@@ -51,9 +55,11 @@ impl Restore {
         let now = SystemClock::shared().now();
         let as_of = self.as_of.as_deref().map(|text| moment(text, now)).transpose()?;
         let settings = BrokerSettings::new();
-        let restored = settings.restore(&self.snapshot, &self.data_dir, self.brokers, as_of, true)?;
-        let partitions = counted(restored.partitions() as u64, "partition", "partitions");
+        let restored = settings.restore(&self.snapshot, &self.data_dir, self.brokers, as_of, false)?;
+        restored.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+        let partitions = counted(restored.manifest.partitions() as u64, "partition", "partitions");
         eprintln!("strandline: restored {partitions} to {}", self.data_dir.display());
+        eprintln!("strandline: the id of the new cluster is {}", restored.cluster_id);
         Ok(())
     }
 }
@@ -64,26 +70,42 @@ pub(super) struct Verify {
     /// The snapshot: a folder, or a .tar.zst file
     #[arg(value_name = "SNAPSHOT")]
     snapshot: PathBuf,
+    /// The object store, for a snapshot of an earlier release that has records only there
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+    /// An option of the object store, such as aws_endpoint=http://... (may be repeated)
+    #[arg(long = "store-option", value_name = "NAME=VALUE")]
+    options: Vec<String>,
 }
 
 impl Verify {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let fs = RealFs;
-        let manifest = match is_archive(&self.snapshot) {
-            false => Manifest::verify(&fs, &self.snapshot)?,
-            true => {
-                let dir = with_suffix(&self.snapshot, ".unpacked");
-                let verified = unpack(&fs, &self.snapshot, &dir).and_then(|()| Manifest::verify(&fs, &dir));
-                if fs.stat(&dir)?.is_some() {
-                    fs.remove_dir_all(&dir)?;
-                }
-                verified?
+        let fs = RealFs::shared();
+        // The folder of an archive may be read-only.
+        let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
+        let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
+        let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;
+        let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::folder);
+        if is_archive(&self.snapshot) {
+            unpack(fs.as_ref(), &self.snapshot, &root)?;
+        }
+        let manifest = Manifest::verify(fs.as_ref(), &root)?;
+        let references = manifest.references(fs.as_ref(), &root)?;
+        manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+        references.iter().for_each(|reference| eprintln!("strandline: {reference}"));
+        let state = match (&self.store, references.is_empty()) {
+            (_, true) => "is complete",
+            (None, false) => "is undamaged, but lacks records (--store checks them)",
+            (Some(url), false) => {
+                let files = Files::new(Store::open(url, &store_options(&self.options)?)?);
+                connect::run_outside(|doors| Ok(doors.runtime.block_on(check_references(&files, &references))?))?;
+                "is complete together with the store"
             }
         };
         let ((files, bytes), partitions) = (manifest.size(), manifest.partitions());
         let partitions = counted(partitions as u64, "partition", "partitions");
         let files = counted(files as u64, "file", "files");
-        println!("{} is complete: {partitions}, {files}, {bytes} bytes", self.snapshot.display());
+        println!("{} {state}: {partitions}, {files}, {bytes} bytes", self.snapshot.display());
         Ok(())
     }
 }

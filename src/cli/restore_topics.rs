@@ -1,9 +1,9 @@
 //! `strandline topics restore`: creates topics again from their old segments in an object store.
 //!
 //! A restored topic continues the old one: it has its offsets, its configs, and all records that were copied. Its brokers
-//! read them from the store, so nothing is transferred.
+//! read them from the store, so nothing is transferred. It is a new life of the topic, with an id and a folder of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use clap::Args;
 use serde_json::json;
@@ -16,8 +16,11 @@ use super::table::Table;
 use super::topics::each;
 use crate::client::admin::Admin;
 use crate::client::admin::topics::NewTopic;
+use crate::client::offsets::LATEST;
+use crate::common::ids::TopicPartition;
 use crate::config::topic as key;
-use crate::tiered::state::RemoteState;
+use crate::snapshot::origin_in_store;
+use crate::store::Options;
 use crate::tiered::topics::{StoredTopic, StoredTopics};
 
 /// An object store on the command line.
@@ -34,11 +37,14 @@ pub(super) struct StoreArgs {
 impl StoreArgs {
     /// Lists the topics in the store at `url`.
     pub(super) async fn list(&self, url: &str) -> Result<StoredTopics, Failure> {
-        let pairs = self.options.iter().map(|option| pair("--store-option", option));
-        let pairs = pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let options = pairs.collect::<Result<_, Failure>>()?;
-        Ok(StoredTopics::list(url, &options, self.cluster_id.as_deref()).await?)
+        Ok(StoredTopics::list(url, &store_options(&self.options)?, self.cluster_id.as_deref()).await?)
     }
+}
+
+/// Parses the arguments of `--store-option`.
+pub(super) fn store_options(given: &[String]) -> Result<Options, Failure> {
+    let pairs = given.iter().map(|option| pair("--store-option", option));
+    pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
 }
 
 #[derive(Debug, Args)]
@@ -65,11 +71,14 @@ impl Restore {
                 let known = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
                 return Err(Failure::Sentence(format!("topic {name}: the store has {known}")));
             };
-            topics.push(self.new_topic(&stored.cluster_id, &name, &topic));
+            topics.push(self.new_topic(&name, &topic));
             found.insert(name, topic);
         }
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
+        let mut restored = HashMap::new();
         let done = each(admin.create_topics(&topics, false).await?, |name, _| {
+            let indexes = found.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
+            restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
             for (partition, state) in found.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
                 let newest = state.segments.iter().map(|segment| segment.max_timestamp).max();
                 let newest = if json { json!(newest) } else { json!(newest.map(datetime::show)) };
@@ -78,18 +87,16 @@ impl Restore {
             }
         });
         table.write_rows(output, json)?;
+        // A leader responds when it has recorded in the store that it uses the segments.
+        admin.list_offsets(&restored).await?;
         done
     }
 
-    fn new_topic(&self, cluster_id: &str, name: &str, topic: &StoredTopic) -> NewTopic {
-        let newest = topic.partitions.values().max_by_key(|state| state.leader_epoch);
-        let info = newest.map(|state| state.topic.clone()).unwrap_or_default();
+    fn new_topic(&self, name: &str, topic: &StoredTopic) -> NewTopic {
+        let info = topic.info.clone();
         let last = topic.partitions.keys().max().map_or(0, |last| last + 1);
         let mut configs = info.configs;
-        // New records must have a later leader epoch than all old ones.
-        let epoch = topic.partitions.values().map(latest_epoch).max().unwrap_or(-1) + 1;
-        let origin = format!("{cluster_id}/{name}-{}@{epoch}", topic.topic_id);
-        configs.insert(key::REMOTE_LOG_RESTORE_FROM.name().to_owned(), origin);
+        configs.insert(key::REMOTE_LOG_RESTORE_FROM.name().to_owned(), origin_in_store(name, topic).to_string());
         configs.insert(key::REMOTE_STORAGE_ENABLE.name().to_owned(), "true".to_owned());
         NewTopic {
             name: name.to_owned(),
@@ -101,9 +108,4 @@ impl Restore {
             ..NewTopic::default()
         }
     }
-}
-
-fn latest_epoch(state: &RemoteState) -> i32 {
-    let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
-    epochs.max().unwrap_or(-1).max(state.leader_epoch)
 }

@@ -137,7 +137,8 @@ impl ScanTopic {
         // Invalid options are reported before any request is sent.
         let now = SystemClock::shared().now();
         let options = self.options(now)?;
-        if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(|url| url.contains("://")) {
+        let is_store = |url: &&str| url.contains("://") || crate::tiered::topics::is_store(&RealFs, url.as_ref());
+        if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store) {
             return connect::run_outside(|doors| {
                 let schemas = self.schemas(|form| match form {
                     Form::Debezium => Ok(ValueSchemas::of_plain_changes()),

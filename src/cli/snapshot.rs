@@ -9,7 +9,7 @@ use super::connect::{self, Connect};
 use super::output::counted;
 use crate::client::admin::Admin;
 use crate::common::clock::SystemClock;
-use crate::config::{Scope, Values, rules};
+use crate::config::{Scope, Values};
 use crate::log::fs::RealFs;
 use crate::snapshot::{Mask, fetch_snapshot};
 
@@ -37,10 +37,11 @@ impl Snapshot {
         let values = self.connect.values(Scope::Admin, &[])?;
         connect::run_outside(|doors| {
             let admin = Admin::new(doors, &values)?;
-            let node = rules::node_id(&Values::broker(std::iter::empty::<(&str, &str)>())?.0);
+            let (broker, _) = Values::broker(std::iter::empty::<(&str, &str)>())?;
             let (mask, now) = (self.mask.map(Mask::fields), SystemClock::shared().now());
             let written =
-                fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, node, now)?;
+                fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, &broker, now)?;
+            written.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             let ((_, bytes), partitions) = (written.size(), written.partitions());
             let partitions = counted(partitions as u64, "partition", "partitions");
             eprintln!("strandline: wrote {partitions}, {bytes} bytes, to {}", self.path.display());

@@ -4,7 +4,7 @@
 //! 1. each broker closes large active segments, so that they are shared and not copied
 //! 2. all brokers lock the logs that they lead, and note their ends: the cut. Appends wait for this long
 //! 3. each broker writes its partitions into the folder of the copy; closed segments get a second name
-//! 4. the copy is settled: open transactions are aborted, decided ones completed, and members leave their groups
+//! 4. the copy becomes a new life of the cluster, which shares its remote segments
 //! 5. each broker of the copy gets its replicas. The copy has a cluster id and ports of its own
 //! ```
 //! If a partition has no leader at the cut, because a broker has just died, the steps are repeated when there is one.
@@ -22,15 +22,17 @@ use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
 use crate::broker::{Broker, BrokerCut};
 use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
-use crate::config::rules::data_dirs;
+use crate::common::ids::{NodeId, Timestamp, TopicPartition};
+use crate::config::{Values, broker as key};
 use crate::controller::{Voter, read_metadata};
 use crate::log::fs::{Durability, SharedFs};
-use crate::log::meta_properties::MetaProperties;
 use crate::metadata::Image;
-use crate::snapshot::{Assembled, CopyError, Parts, Target, Wanted, assemble, distribute, identity, sync_all};
-use crate::store;
-use crate::tiered::topics::{StoredTopics, TopicsError};
+use crate::snapshot::{
+    Assembled, CopyError, CopySpec, Lineage, Parts, Target, assemble, distribute, identity, sync_all,
+};
+use crate::store::{self, Store};
+use crate::tiered::Files;
+use crate::tiered::topics::TopicsError;
 
 /// How long to wait for the leader of a partition.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -62,21 +64,59 @@ pub(super) struct Selection<'a> {
 }
 
 impl LocalCluster {
-    /// Lets a copy with the cluster id `copy` read the old segments of this cluster, if those are in an object store.
-    async fn share_old_segments(&self, copy: &str) -> Result<(), CopyError> {
-        // The brokers run with these settings, so they are right.
-        let Ok(values) = self.members[0].settings.values() else { return Ok(()) };
-        let (Some((url, options)), Some(root)) = (self.store_of_old_segments(), data_dirs(&values).into_iter().next())
-        else {
-            return Ok(());
+    /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
+    /// there is none.
+    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<Files>, CopyError> {
+        let Some((url, options)) = self.store_of_old_segments() else {
+            let remote = copy.remote_ranges(self.file_system().as_ref())?;
+            return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
         };
-        let Some(meta) = MetaProperties::read(self.file_system().as_ref(), Path::new(&root))? else { return Ok(()) };
-        let options = store::parse(&options).map_err(TopicsError::from)?;
-        match StoredTopics::list(&url, &options, Some(&meta.cluster_id)).await {
-            // Nothing was copied to the store yet.
-            Err(TopicsError::Empty(_) | TopicsError::Cluster { .. }) => Ok(()),
-            topics => Ok(topics?.share_with(copy).await?),
+        let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
+        let files = Files::new(store.map_err(TopicsError::from)?);
+        // This cluster may have been restored so recently that it has no states of its own.
+        copy.share_remote_segments(&files, &self.cluster_id()?, false).await?;
+        Ok(Some(files))
+    }
+
+    /// Stops this cluster for good, and deletes its remote segments and its tables. Objects that another cluster uses stay. If
+    /// the store does not respond, everything stays, with a warning.
+    ///
+    /// # Errors
+    /// Those of [`LocalCluster::stop_all`].
+    pub async fn discard(&self) -> Result<(), LocalError> {
+        // The keys of the store may have been replaced since the start.
+        let values = match self.running().first() {
+            Some(broker) => broker.node().values(),
+            None => self.broker_values()?.into(),
+        };
+        self.stop_all().await?;
+        let error = tokio::select! {
+            deleted = self.delete_from_store(&values) => deleted.err().map(|error| error.to_string()),
+            () = self.clock.sleep(PATIENCE) => Some("the store is too slow".to_owned()),
+        };
+        if let Some(error) = error {
+            tracing::warn!(error, "folders of a closed cluster stay in the object store");
         }
+        Ok(())
+    }
+
+    async fn delete_from_store(&self, values: &Values) -> Result<(), LocalError> {
+        let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(()) };
+        // A store in the data dir of the origin may be gone, and opening it would create its folder.
+        if !url.contains("://") && matches!(self.file_system().stat(Path::new(&url)), Ok(None)) {
+            return Ok(());
+        }
+        let options = store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default());
+        let store = options.and_then(|options| Store::open(&url, &options));
+        let files = Files::new(store.map_err(|error| CopyError::from(TopicsError::from(error)))?);
+        let deleted = files.delete_cluster(&self.cluster_id()?).await;
+        Ok(deleted.map_err(|source| CopyError::from(TopicsError::Read { url, source }))?)
+    }
+
+    /// Returns the configs of a broker.
+    pub(super) fn broker_values(&self) -> Result<Values, LocalError> {
+        let first = &self.members[0];
+        first.settings.values().map_err(|source| LocalError::Start { id: first.id, source: source.into() })
     }
 
     /// Returns a copy of this cluster as of a moment during this call. Its data is in the new folder `dir`.
@@ -86,11 +126,15 @@ impl LocalCluster {
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
         let is_alone = self.members.len() == 1;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
-        let copy =
+        let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
-        let cluster_id = Uuid::random().to_string();
-        self.share_old_segments(&cluster_id).await?;
-        let (fs, now) = (self.file_system(), self.now());
+        let (fs, now, values, origin) = (self.file_system(), self.now(), self.broker_values()?, self.cluster_id()?);
+        let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: true, as_of: None };
+        let files = self.store_for(&copy).await?;
+        let cluster_id = in_place(|| copy.begin_life(&fs, &lineage, &values, now))?;
+        if let Some(files) = files {
+            copy.share_remote_segments(&files, &cluster_id, true).await?;
+        }
         let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
         let changes = Changes::default();
         let (mut members, mut targets) = (Vec::new(), Vec::new());
@@ -149,13 +193,9 @@ impl LocalCluster {
                 }
                 continue;
             };
-            let wanted = Wanted { topics: selection.topics, only: selection.only };
-            let (fs, now) = (self.file_system(), self.now());
-            let values = self.members[0]
-                .settings
-                .values()
-                .map_err(|source| LocalError::Start { id: self.members[0].id, source: source.into() })?;
-            match in_place(|| assemble(&fs, root, &image, &parts, &wanted, &values, now)) {
+            let spec = CopySpec { topics: selection.topics, only: selection.only };
+            let fs = self.file_system();
+            match in_place(|| assemble(&fs, root, &image, &parts, &spec)) {
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
                     fs.remove_dir_all(root).map_err(|source| CopyError::File { path: root.to_owned(), source })?;
                     self.clock.sleep(REST).await;

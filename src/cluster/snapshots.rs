@@ -7,11 +7,10 @@ use super::fork::{Selection, in_place};
 use super::local::{LocalCluster, LocalError};
 use super::settings::BrokerSettings;
 use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use crate::config::{Values, rules};
-use crate::log::fs::Durability;
+use crate::config::{Values, broker as key, rules};
 use crate::log::meta_properties::MetaProperties;
 use crate::log::shared_offsets;
-use crate::snapshot::{self, CopyError, Manifest, RestoreOptions, Target, identity, is_archive};
+use crate::snapshot::{self, CopyError, Manifest, RestoreOptions, Restored, is_archive};
 
 /// Returns the node id of a single broker whose settings have none.
 fn default_node() -> NodeId {
@@ -21,40 +20,26 @@ fn default_node() -> NodeId {
 impl LocalCluster {
     /// Writes a snapshot of this cluster as of a moment during this call: a folder, or one file if the name ends in
     /// `.tar.zst`. It replaces an older snapshot at `path`, and shares its files where it cannot share those of the
-    /// cluster.
+    /// cluster. Records that are only in the object store are downloaded.
     ///
     /// # Errors
     /// [`LocalError::Copy`]. An older snapshot at `path` then stays.
     pub async fn snapshot(&self, path: &Path, topics: Option<&[String]>) -> Result<Manifest, LocalError> {
-        let (fs, now) = (self.file_system(), self.now());
-        let part = snapshot::begin(fs.as_ref(), path)?;
-        let earlier = match is_archive(path) {
-            true => None,
-            false => snapshot::check_free(fs.as_ref(), path)?.then_some(path),
-        };
+        let (fs, now, values, origin) = (self.file_system(), self.now(), self.broker_values()?, self.cluster_id()?);
+        let workspace = in_place(|| snapshot::begin(&fs, path))?;
+        let earlier = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
         let node = if is_alone { self.members[0].id } else { default_node() };
         let selection = Selection { topics, only: (!is_alone).then_some(node), earlier };
-        let writing = async {
-            let copy = self.copy_to(&part, &selection).await?;
-            let cluster_id = self.cluster_id()?;
-            let target = Target { root: part.clone(), meta: identity(&cluster_id, node) };
-            in_place(|| {
-                copy.finish(fs.as_ref(), &target, &target.voters(), Durability::Lazy, now)?;
-                snapshot::seal(fs.as_ref(), &part, &cluster_id, copy.replicas.clone(), now)?;
-                snapshot::publish(fs.as_ref(), &part, path)
-            })
-            .map_err(LocalError::from)
-        };
-        let written = writing.await;
-        if written.is_err() && fs.stat(&part).is_ok_and(|found| found.is_some()) {
-            fs.remove_dir_all(&part).map_err(|source| CopyError::File { path: part.clone(), source })?;
+        let mut copy = self.copy_to(&workspace.folder(), &selection).await?;
+        if let Some(files) = self.store_for(&copy).await? {
+            copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;
         }
-        written
+        Ok(in_place(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
     }
 
     /// Returns the id of this cluster, from the data dir of one of its brokers.
-    fn cluster_id(&self) -> Result<String, CopyError> {
+    pub(super) fn cluster_id(&self) -> Result<String, CopyError> {
         let root = self.log_dir(self.members[0].id).unwrap_or_default();
         let meta = MetaProperties::read(self.file_system().as_ref(), &root)?;
         Ok(meta.map(|meta| meta.cluster_id).unwrap_or_default())
@@ -89,7 +74,7 @@ impl LocalCluster {
 
 impl BrokerSettings {
     /// Makes the data dir `to` of a snapshot, for a new cluster of `brokers` with these settings. With `as_of` it has only
-    /// what was there at that moment.
+    /// what was there at that moment. `is_final` is set if the cluster will start with exactly these settings.
     ///
     /// # Errors
     /// As [`snapshot::restore`].
@@ -99,15 +84,16 @@ impl BrokerSettings {
         to: &Path,
         brokers: NodeId,
         as_of: Option<Timestamp>,
-        is_same_cluster: bool,
-    ) -> Result<Manifest, CopyError> {
+        is_final: bool,
+    ) -> Result<Restored, CopyError> {
         let fail = |error: crate::config::ConfigError| CopyError::File {
             path: to.to_owned(),
             source: std::io::Error::other(error.to_string()),
         };
         let values = self.values().map_err(fail)?;
         let nodes = if brokers == 1 { vec![rules::node_id(&values)] } else { (0..brokers).collect() };
-        let options = RestoreOptions { nodes, as_of, is_same_cluster, durable: self.durable };
+        let lacks_store = is_final && !values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE);
+        let options = RestoreOptions { nodes, as_of, lacks_store, durable: self.durable };
         snapshot::restore(&self.file_system, from, to, &options, &values, self.clock.now())
     }
 }

@@ -1,5 +1,7 @@
 //! The rules for topics whose old segments are in an object store, and their limits for the part on the brokers' disks.
 
+use std::fmt;
+
 use super::values::Values;
 use super::{broker, topic};
 
@@ -15,10 +17,64 @@ pub fn local_retention(values: &Values) -> (i64, i64) {
     )
 }
 
-/// Parses `remote.log.restore.from`: the folder of the topic, and the first leader epoch.
-pub fn origin(text: &str) -> Option<(&str, i32)> {
-    let (folder, epoch) = text.rsplit_once('@')?;
-    Some((folder, epoch.parse().ok().filter(|epoch| *epoch >= 0)?))
+/// The value of `remote.log.restore.from`: the life of a topic that a fork or a restored topic continues.
+///
+/// ```text
+/// FOLDER@EPOCH[:END,END,...[:fork][:complete]]
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The origin's folder in the object store: `<cluster id>/<topic>-<topic id>`.
+    pub folder: String,
+    /// The first leader epoch of the new life.
+    pub epoch: i32,
+    /// For each partition, the offset before which both lives have the same records; `None` for all in the store.
+    pub ends: Option<Vec<i64>>,
+    /// Whether the new life is beside its origin, and does not take its place.
+    pub is_fork: bool,
+    /// Whether the new life began with all records on its disks, and so uses no segment of its origin.
+    pub is_complete: bool,
+}
+
+impl Origin {
+    /// Parses the value; `None` if it has another form.
+    pub fn parse(text: &str) -> Option<Origin> {
+        let (folder, rest) = text.rsplit_once('@')?;
+        let mut parts = rest.split(':');
+        let epoch = parts.next()?.parse().ok().filter(|epoch| *epoch >= 0)?;
+        let end = |end: &str| end.parse().ok().filter(|end| *end >= 0);
+        let ends = match parts.next() {
+            Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
+            None => None,
+        };
+        let mut origin = Origin { folder: folder.to_owned(), epoch, ends, is_fork: false, is_complete: false };
+        for flag in parts {
+            match flag {
+                "fork" => origin.is_fork = true,
+                "complete" => origin.is_complete = true,
+                _ => return None,
+            }
+        }
+        Some(origin)
+    }
+
+    /// Returns the offset up to which a partition continues its origin. It is 0 for a partition that was added later.
+    pub fn end_of(&self, partition: i32) -> Option<i64> {
+        let ends = self.ends.as_ref()?;
+        Some(usize::try_from(partition).ok().and_then(|index| ends.get(index)).copied().unwrap_or(0))
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.folder, self.epoch)?;
+        let Some(ends) = &self.ends else { return Ok(()) };
+        let count = ends.iter().rposition(|end| *end > 0).unwrap_or(0);
+        write!(f, ":{}", ends.first().unwrap_or(&0))?;
+        ends.iter().skip(1).take(count).try_for_each(|end| write!(f, ",{end}"))?;
+        let flags = [(self.is_fork, ":fork"), (self.is_complete, ":complete")];
+        flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))
+    }
 }
 
 /// Checks that a topic does not lose the records in the object store by accident.
@@ -43,7 +99,7 @@ pub(super) fn rules(values: &Values) -> Option<String> {
                 .to_owned(),
         );
     }
-    if let Some(text) = values.get(topic::REMOTE_LOG_RESTORE_FROM).filter(|text| origin(text).is_none()) {
+    if let Some(text) = values.get(topic::REMOTE_LOG_RESTORE_FROM).filter(|text| Origin::parse(text).is_none()) {
         return Some(format!("remote.log.restore.from is {text}: it must be FOLDER@EPOCH"));
     }
     let policy = values.get(topic::CLEANUP_POLICY);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures_util::future::join_all;
 
-use crate::client::admin::cluster::LogDir;
+use crate::client::admin::cluster::{LogDir, LogDirReplica};
 use crate::common::ids::{NodeId, TopicPartition};
 
 use super::{Console, SOON};
@@ -29,20 +29,37 @@ impl Sizes {
         Sizes(join_all(asking).await.into_iter().flatten().collect())
     }
 
-    /// Returns the size of each partition in bytes: that of its largest replica.
+    fn replicas(&self) -> impl Iterator<Item = &LogDirReplica> {
+        self.0.values().flatten().flat_map(|dir| &dir.replicas).filter(|replica| !replica.is_future)
+    }
+
+    /// Returns the size of each topic's records that are only in the object store, in bytes.
+    pub(super) fn remote(&self) -> HashMap<&str, i64> {
+        let mut sizes = HashMap::new();
+        for replica in self.replicas() {
+            *sizes.entry(replica.partition.topic.as_str()).or_insert(0) += replica.remote_size.unwrap_or(0);
+        }
+        sizes
+    }
+
+    /// Returns how far the Iceberg table of each topic that has one is behind, in milliseconds.
+    pub(super) fn table_lags(&self) -> HashMap<&str, i64> {
+        self.replicas().filter_map(|replica| Some((replica.partition.topic.as_str(), replica.table_lag_ms?))).collect()
+    }
+
+    /// Returns the size of each partition on a disk in bytes: that of its largest replica.
     pub(super) fn partitions(&self) -> HashMap<&TopicPartition, i64> {
         let mut sizes = HashMap::new();
-        let replicas = self.0.values().flatten().flat_map(|dir| &dir.replicas).filter(|replica| !replica.is_future);
-        for replica in replicas {
+        for replica in self.replicas() {
             let size = sizes.entry(&replica.partition).or_insert(0);
             *size = replica.size.max(*size);
         }
         sizes
     }
 
-    /// Returns the size of each topic in bytes, with one replica of each partition.
+    /// Returns the size of each topic in bytes, with one replica of each partition and its remote records.
     pub(super) fn topics(&self) -> HashMap<&str, i64> {
-        let mut sizes = HashMap::new();
+        let mut sizes = self.remote();
         for (partition, size) in self.partitions() {
             *sizes.entry(partition.topic.as_str()).or_insert(0) += size;
         }
@@ -53,7 +70,6 @@ impl Sizes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::admin::cluster::LogDirReplica;
 
     #[test]
     fn a_topic_has_the_size_of_one_replica_of_each_partition() {
@@ -62,12 +78,14 @@ mod tests {
             size,
             offset_lag: 0,
             is_future,
+            remote_size: Some(if size == 10 { 100 } else { 0 }),
+            table_lag_ms: None,
         };
         let dir = |replicas| LogDir { path: "/data".into(), total_bytes: None, usable_bytes: None, replicas };
         let sizes = Sizes(HashMap::from([
             (0, vec![dir(vec![replica(0, 10, false), replica(1, 5, false)])]),
             (1, vec![dir(vec![replica(0, 7, false), replica(1, 900, true)])]),
         ]));
-        assert_eq!(sizes.topics(), HashMap::from([("t", 15)]));
+        assert_eq!(sizes.topics(), HashMap::from([("t", 115)]));
     }
 }

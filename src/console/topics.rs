@@ -22,7 +22,7 @@ use super::{Console, SOON};
 const MOST_PARTITIONS: usize = 20_000;
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct TopicsQuery {
     /// A part of the name.
     search: Option<String>,
     /// Whether to list the largest topics first.
@@ -45,23 +45,37 @@ pub(super) struct TopicRow {
     records: Option<i64>,
     /// The sum of the end offsets.
     written: Option<Offset>,
-    /// The size of one replica of each partition in bytes.
+    /// The size of one replica of each partition in bytes, with the remote records.
     size: Option<i64>,
+    /// The part of it that is only in the object store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote_size: Option<i64>,
+    /// Its Iceberg table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    table: Option<TableRow>,
+}
+
+#[derive(Debug, Serialize)]
+struct TableRow {
+    /// Its name in the catalog.
+    name: String,
+    /// How long ago it had all records.
+    lag_ms: i64,
 }
 
 /// Answers `GET /api/topics`.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Wanted>,
+    Params(query): Params<TopicsQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
-    let mut topics = console.ask(console.admin().list_topics(wanted.internal.unwrap_or(false))).await?;
-    if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
+    let mut topics = console.ask(console.admin().list_topics(query.internal.unwrap_or(false))).await?;
+    if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
     let total = topics.len();
     let sizes = Sizes::of(&console).await;
-    if wanted.by_size.unwrap_or(false) {
+    if query.by_size.unwrap_or(false) {
         let sizes = sizes.topics();
         topics.sort_by_key(|topic| std::cmp::Reverse(sizes.get(&*topic.name).copied()));
     }
@@ -109,7 +123,7 @@ async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Ve
         let (all, written) = sums.entry(&partition.topic).or_default();
         (*all, *written) = (*all + records, *written + end);
     }
-    let sizes = sizes.topics();
+    let (remote, lags, sizes) = (sizes.remote(), sizes.table_lags(), sizes.topics());
     let row = |topic: &Arc<TopicView>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
         let has_problem = |with_leader: bool| {
@@ -126,6 +140,8 @@ async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Ve
             records,
             written,
             size: sizes.get(&*topic.name).copied(),
+            remote_size: remote.get(&*topic.name).copied().filter(|size| *size > 0),
+            table: lags.get(&*topic.name).map(|lag| TableRow { name: format!("topics.{}", topic.name), lag_ms: *lag }),
         }
     };
     topics.iter().map(row).collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow_array::types::TimestampMicrosecondType;
+use arrow_array::types::{Int32Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
     Array, ArrayRef, ListArray, MapArray, RecordBatch, StructArray, UInt32Array, cast::AsArray, new_null_array,
 };
@@ -209,11 +209,44 @@ fn conform(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
 /// # Errors
 /// [`IcebergError::Parquet`] if a file is damaged.
 pub fn merge(files: Vec<Bytes>, schema: Schema, by: Partitioning, full: usize) -> Result<Vec<Written>, IcebergError> {
-    let mut writer = DataWriter::new(schema, by, full);
+    rewrite(files, DataWriter::new(schema, by, full), Ok)
+}
+
+/// Writes those rows of a data file to new ones whose offsets are before the end of their partition in `ends`.
+///
+/// # Errors
+/// [`IcebergError::Parquet`] if the file is damaged.
+pub fn rows_before(
+    file: Bytes,
+    ends: &BTreeMap<i32, i64>,
+    schema: Schema,
+    by: Partitioning,
+    full: usize,
+) -> Result<Vec<Written>, IcebergError> {
+    rewrite(vec![file], DataWriter::new(schema, by, full), |batch| {
+        let partitions = batch.column_by_name("partition").and_then(|column| column.as_primitive_opt::<Int32Type>());
+        let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
+        let missing = || ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned());
+        let (partitions, offsets) = partitions.zip(offsets).ok_or_else(missing)?;
+        let rows = (0u32..).zip(partitions.values().iter().zip(offsets.values()));
+        let rows = rows.filter(|(_, (partition, offset))| ends.get(partition).is_some_and(|end| *offset < end));
+        take_record_batch(&batch, &rows.map(|(row, _)| row).collect::<UInt32Array>())
+    })
+}
+
+/// Writes the rows of data files that `select` returns.
+fn rewrite(
+    files: Vec<Bytes>,
+    mut writer: DataWriter,
+    select: impl Fn(RecordBatch) -> Result<RecordBatch, ArrowError>,
+) -> Result<Vec<Written>, IcebergError> {
     for file in files {
         let reader = ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(MERGED_ROWS).build()?;
         for batch in reader {
-            let batch = batch?;
+            let batch = select(batch?)?;
+            if batch.num_rows() == 0 {
+                continue;
+            }
             let id = |field: &FieldRef| field.metadata().get(FIELD_ID)?.parse::<i32>().ok();
             let fields = batch.schema();
             let columns = fields.fields().iter().zip(batch.columns());

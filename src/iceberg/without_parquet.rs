@@ -51,3 +51,14 @@ impl DataWriter {
 pub fn merge(_: Vec<Bytes>, _: Schema, _: Partitioning, _: usize) -> Result<Vec<Written>, IcebergError> {
     Err(IcebergError::NotBuilt)
 }
+
+/// Fails with [`IcebergError::NotBuilt`].
+pub fn rows_before(
+    _: Bytes,
+    _: &BTreeMap<i32, i64>,
+    _: Schema,
+    _: Partitioning,
+    _: usize,
+) -> Result<Vec<Written>, IcebergError> {
+    Err(IcebergError::NotBuilt)
+}

@@ -16,17 +16,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::error::StorageError;
+use super::append::{Admission, Origin};
+use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
 use super::fs::{Durability, replace_file};
 use super::leader_epoch::{EpochEntry, LeaderEpochs};
 use super::log::Log;
 use super::producer_recovery::find_producers;
 use super::producer_snapshot;
+use super::producer_state::{ProducerEntry, ProducerStates};
 use super::retention::newest;
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
-use crate::common::ids::{Offset, Timestamp};
+use super::verification::Guard;
+use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
+use crate::record::EndTxnMarker;
 
 /// The size and the age of a segment on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +87,34 @@ pub struct LogStart {
     pub epochs: Vec<EpochEntry>,
     /// The state of the producers at `offset`, as in a producer snapshot.
     pub producers: Vec<u8>,
+    /// For a leader: its epoch, and the aborted transactions of the last segment. A segment is copied when its transactions
+    /// have ended, but their markers may have been lost with the disk. The leader writes them again.
+    pub markers: Option<(LeaderEpoch, Vec<AbortedTxn>)>,
+}
+
+impl LogStart {
+    /// Returns the start of a log whose records before `offset` were deleted.
+    pub fn empty(offset: Offset) -> LogStart {
+        let producers = producer_snapshot::encode(&ProducerStates::new());
+        LogStart { log_start: offset, offset, epochs: Vec::new(), producers, markers: None }
+    }
+
+    /// Forgets the epochs and sequences of the producers, and keeps only their open transactions. The records are of another
+    /// life of the topic, whose producer ids this cluster may assign again.
+    ///
+    /// # Errors
+    /// The state of the producers is damaged.
+    pub fn forget_producers(&mut self) -> Result<(), Damage> {
+        let mut open = ProducerStates::new();
+        for (id, entry) in producer_snapshot::decode(&self.producers)?.describe() {
+            if let ProducerEntry { current_txn_first_offset: first @ Some(_), last_timestamp, .. } = *entry {
+                let new = ProducerEntry::default();
+                open.restore(id, ProducerEntry { epoch: 0, last_timestamp, current_txn_first_offset: first, ..new });
+            }
+        }
+        self.producers = producer_snapshot::encode(&open);
+        Ok(())
+    }
 }
 
 impl CopyJob {
@@ -164,7 +196,7 @@ impl Log {
     /// # Errors
     /// If it fails, the log accepts no more writes and must be reopened.
     pub fn begin_behind(&mut self, start: &LogStart, now: Timestamp) -> Result<(), StorageError> {
-        let LogStart { log_start, offset, epochs, producers } = start;
+        let LogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
         let mut known = LeaderEpochs::of(epochs);
         known.truncate_from_end(*offset);
@@ -173,6 +205,31 @@ impl Log {
         replace_file(self.handles.fs().as_ref(), &path, producers, Durability::Synced)
             .map_err(StorageError::io("writing", &path))?;
         self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Synced)?;
-        self.reload_producers(now)
+        self.reload_producers(now)?;
+        markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
+    }
+
+    /// Writes a marker for each open transaction: it aborts those in `aborted`, and commits the others.
+    fn end_transactions(
+        &mut self,
+        epoch: LeaderEpoch,
+        aborted: &[AbortedTxn],
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
+        let dir = self.dir.clone();
+        let failed = |text: String| StorageError::io("ending a transaction in", &dir)(std::io::Error::other(text));
+        let mut markers = Vec::new();
+        for (id, entry) in self.producers.describe() {
+            let Some(first) = entry.current_txn_first_offset else { continue };
+            let committed =
+                !aborted.iter().any(|txn| txn.producer_id == id && txn.last_offset >= first.max(self.log_end));
+            let marker = EndTxnMarker { committed, coordinator_epoch: entry.coordinator_epoch.max(0) };
+            markers.push(marker.build(now, id, entry.epoch).map_err(|error| failed(error.to_string()))?);
+        }
+        for marker in markers {
+            let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: 0 };
+            self.append(marker, epoch, admission, now).map_err(|error| failed(error.to_string()))?;
+        }
+        Ok(())
     }
 }

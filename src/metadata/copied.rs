@@ -4,9 +4,13 @@
 
 use std::collections::HashSet;
 
+use super::ResourceType;
 use super::image::{Image, ImageError};
-use super::records::{MetadataRecord, PartitionRecord, ProducerIdsRecord};
+use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
 use crate::common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
+use crate::config::tiered::Origin;
+use crate::config::topic as key;
+use crate::protocol::Str;
 
 /// Returns the brokers with a replica of a partition.
 type ReplicasOf<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
@@ -51,6 +55,34 @@ impl Image {
             copy.apply(&record)?;
         }
         Ok(copy)
+    }
+
+    /// Sets a config without a check, or deletes it.
+    ///
+    /// # Errors
+    /// None for this record.
+    pub fn set_config(
+        &mut self,
+        (kind, resource): (ResourceType, &str),
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), ImageError> {
+        self.apply(&MetadataRecord::Config(ConfigRecord {
+            resource_type: kind as i8,
+            resource_name: Str::from(resource),
+            name: Str::from(name),
+            value: value.map(Str::from),
+        }))
+    }
+
+    /// Returns the value of a config that is set on a topic itself.
+    pub fn topic_config(&self, topic: &str, name: &str) -> Option<&str> {
+        self.configs(ResourceType::Topic, topic)?.get(name).map(String::as_str)
+    }
+
+    /// Returns the life that a topic continues, if it was forked or restored.
+    pub fn origin_of(&self, topic: &str) -> Option<Origin> {
+        Origin::parse(self.topic_config(topic, key::REMOTE_LOG_RESTORE_FROM.name())?)
     }
 
     /// Sets the first producer id that was not assigned yet.

@@ -16,11 +16,18 @@ use super::runtime::{self, Close, Closing};
 use super::source::Source;
 use super::store_logs;
 
+/// The data of a cluster that is deleted when the cluster is closed.
+pub(crate) struct Temporary {
+    dir: TempDir,
+    /// Whether its remote segments and tables are deleted too.
+    is_fork: bool,
+}
+
 /// The brokers of a cluster on this machine.
 pub(crate) struct Brokers {
     pub(super) local: Arc<LocalCluster>,
     /// Dropped, and so deleted, once the brokers have stopped.
-    temporary: Mutex<Option<TempDir>>,
+    temporary: Mutex<Option<Temporary>>,
     pub(super) data_dir: PathBuf,
     pub(super) access: Access,
     pub(super) time: Time,
@@ -36,10 +43,18 @@ impl Brokers {
         access: Access,
         time: Time,
     ) -> PyResult<Arc<Brokers>> {
+        let temporary = temporary.map(|dir| Temporary { dir, is_fork: false });
         let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
         let brokers = Arc::new(Brokers { local, temporary, data_dir, access, time, closed });
         runtime::close_at_exit(&brokers)?;
         Ok(brokers)
+    }
+
+    /// Lets a temporary cluster delete what it has in the object store when it is closed.
+    pub(super) fn mark_as_fork(&self) {
+        if let Some(temporary) = self.temporary.lock().as_mut() {
+            temporary.is_fork = true;
+        }
     }
 
     /// Returns the state that the clients of the cluster share.
@@ -83,16 +98,21 @@ impl Brokers {
     }
 
     /// Stops the brokers, then deletes a temporary data dir.
-    pub(super) async fn stop(local: Arc<LocalCluster>, temporary: Option<TempDir>) -> Result<(), String> {
-        let stopped = local.stop_all().await.map_err(|error| error.to_string());
+    pub(super) async fn stop(local: Arc<LocalCluster>, temporary: Option<Temporary>) -> Result<(), String> {
+        let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
+            true => local.discard().await,
+            false => local.stop_all().await,
+        };
+        let stopped = stopped.map_err(|error| error.to_string());
         // Deleting files may wait for the disk.
-        let deleted = tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), TempDir::close)).await;
+        let deleted =
+            tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
         stopped?;
         deleted.map_err(|error| error.to_string())?.map_err(|error| format!("the temporary data dir stays: {error}"))
     }
 
     /// Returns the brokers and the temporary data dir to close, on the first call only.
-    pub(super) fn take(&self) -> Option<(Arc<LocalCluster>, Option<TempDir>)> {
+    pub(super) fn take(&self) -> Option<(Arc<LocalCluster>, Option<Temporary>)> {
         let first = !self.closed.swap(true, Ordering::AcqRel);
         first.then(|| (self.local.clone(), self.temporary.lock().take()))
     }

@@ -57,7 +57,8 @@ macro_rules! creates_clients {
 
             /// Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
             ///
-            /// Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count.
+            /// Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count. The
+            /// column `name` has the parts in which two records differ, and `here` and `there` show the first of them.
             ///
             /// Parameters
             /// ----------
@@ -66,6 +67,13 @@ macro_rules! creates_clients {
             ///     The topics to compare; by default all but internal ones.
             /// limit : int, default 10000
             ///     The largest number of differences to return.
+            /// ignore : list of str, optional
+            ///     What does not count: `"timestamp"`, `"offset"`, `"key"`, `"value"`, a header as in `"header:trace"`, or a
+            ///     field of JSON values as in `"card.number"` or `"value.timestamp"`. Without offsets, the records of each
+            ///     partition are matched in their order, and the offsets of groups are not compared.
+            /// by : {"offset", "key"}, default "offset"
+            ///     With `"key"`, the records of each key are matched in their order, whatever their partitions and offsets.
+            ///     This holds one topic of `other` in memory.
             ///
             /// Returns
             /// -------
@@ -83,15 +91,17 @@ macro_rules! creates_clients {
             /// ...         print(copy.diff(cluster))
             /// what    topic    partition  offset  name  here     there
             /// record  flights  0          0             EWR-IAH
-            #[pyo3(signature = (other, *, topics=None, limit=10_000))]
+            #[pyo3(signature = (other, *, topics=None, limit=10_000, ignore=None, by="offset"))]
             fn diff<'py>(
                 &self,
                 py: Python<'py>,
                 other: &Bound<'py, PyAny>,
                 topics: Option<Vec<String>>,
                 limit: usize,
+                ignore: Option<Vec<String>>,
+                by: &str,
             ) -> PyResult<Bound<'py, PyAny>> {
-                snapshot::diff(py, self.source()?, other, topics, limit)
+                snapshot::diff(py, self.source()?, other, snapshot::diff_options(topics, limit, ignore, by)?)
             }
 
             /// Return a group by its id; sends no request yet. The group lists its members and its lag.

@@ -18,7 +18,7 @@ use strandline::log::{ReadOnlyDir, StorageError};
 use strandline::protocol::ErrorCode;
 use strandline::snapshot::{is_archive, unpack};
 use strandline::tiered::scan::StoreSource;
-use strandline::tiered::topics::StoredTopics;
+use strandline::tiered::topics::{StoredTopics, is_store};
 
 use super::runtime::{self, Home};
 use super::scan::{Origin, ScanArguments};
@@ -69,9 +69,10 @@ pub(super) fn schemas(py: Python<'_>, dir: &Path, form: Form) -> PyResult<Arc<Va
 /// ----------
 /// data_dir : path-like
 ///     The broker's `log.dirs`, a snapshot (a folder, or a `.tar.zst` file), or the brokers' `object.store.url`:
-///     "s3://BUCKET/FOLDER", "gs://...", "az://..." or "file:///FOLDER".
+///     "s3://BUCKET/FOLDER", "gs://...", "az://..." or a folder.
 /// cluster_id : str, optional
-///     The id of the cluster, if the object store has segments of several.
+///     The id of the cluster, if the object store has segments of several. A cluster is preferred to its forks, and a
+///     restored cluster to an origin that has written nothing since.
 /// **options
 ///     The options of the object store, such as `aws_endpoint`. Those in the environment apply too.
 ///
@@ -107,8 +108,10 @@ pub(super) fn open_log(
     options: Option<BTreeMap<String, String>>,
 ) -> PyResult<DataDir> {
     let options = options.unwrap_or_default();
-    if let Some(url) = data_dir.to_str().filter(|url| url.contains("://")) {
-        let place = StorePlace { url: url.to_owned(), options, cluster_id };
+    if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
+        // Another process may have another working directory.
+        let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
+        let place = StorePlace { url, options, cluster_id };
         let topics = place.list(py)?;
         return Ok(DataDir { inner: Home::new("object store", Arc::new(Logs::Store(topics, place))) });
     }
@@ -203,7 +206,11 @@ impl DataDir {
             let sentence = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));
         };
-        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, (dir.root().to_owned(), unpacked))) })
+        let source = match unpacked {
+            Some(folder) => source.keeping(folder),
+            None => source,
+        };
+        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, notes, dir.root().to_owned())) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
@@ -230,7 +237,7 @@ impl DataDir {
 /// The logs of a topic.
 enum TopicLogs {
     /// With what is left out, and the data dir.
-    Dir(LogSource, Vec<String>, (PathBuf, Option<Arc<TempDir>>)),
+    Dir(LogSource, Vec<String>, PathBuf),
     Store(StoreSource, StorePlace),
 }
 
@@ -253,7 +260,7 @@ impl DataDirTopic {
 
     fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(source, _, (dir, _)) => (Origin::Logs(source, dir), source.topic()),
+            TopicLogs::Dir(source, _, dir) => (Origin::Logs(source, dir), source.topic()),
             TopicLogs::Store(source, place) => (Origin::Store(source, place), source.topic()),
         })
     }

@@ -61,7 +61,8 @@ impl Cluster {
     /// ----------
     /// data_dir : path-like, optional
     ///     A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
-    ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed.
+    ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
+    ///     what the copy has written to the object store.
     /// topics : list of str, optional
     ///     The topics to copy; by default all. Groups, users and rights are always copied.
     ///
@@ -118,6 +119,7 @@ impl Cluster {
         };
         let copy = Arc::new(runtime::wait(py, forking)?.map_err(local)?);
         let copy = Brokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
+        copy.mark_as_fork();
         let source = copy.source(py)?;
         Ok(Cluster::of(copy, source))
     }

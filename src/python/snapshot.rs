@@ -9,17 +9,17 @@ use pyo3::types::{IntoPyDict as _, PyBytes};
 use strandline::cluster::BrokerSettings;
 use strandline::common::clock::SystemClock;
 use strandline::common::ids::{NodeId, TopicPartition};
-use strandline::config::{Values, rules};
+use strandline::config::Values;
 use strandline::log::fs::RealFs;
 use strandline::protocol::ErrorCode;
 use strandline::record::Content;
-use strandline::snapshot::{DiffError, Difference, FetchedError, Mask, diff_table, fetch_snapshot};
+use strandline::snapshot::{DiffError, DiffOptions, Difference, FetchedError, Mask, diff_table, fetch_snapshot};
 
 use super::batches::NativeBatch;
 use super::client::Client;
 use super::cluster::{Cluster, local};
 use super::producer::header_pairs;
-use super::source::Source;
+use super::source::{self, Source};
 use super::{errors, fork, runtime, scan};
 
 /// How many differences are printed.
@@ -34,13 +34,25 @@ fn texts(difference: &Difference) -> Vec<String> {
     vec![(*what).to_owned(), topic.clone(), partition, offset, text(name), text(here), text(there)]
 }
 
+/// Checks the arguments of `diff`.
+pub(super) fn diff_options(
+    topics: Option<Vec<String>>,
+    limit: usize,
+    ignore: Option<Vec<String>>,
+    by: &str,
+) -> PyResult<DiffOptions> {
+    if !["offset", "key"].contains(&by) {
+        return Err(pyo3::exceptions::PyValueError::new_err(format!("by is {by:?}: it must be \"offset\" or \"key\"")));
+    }
+    Ok(DiffOptions { topics, limit, ignore: ignore.unwrap_or_default(), by_key: by == "key" })
+}
+
 /// Returns the differences between the cluster of `source` and another one.
 pub(super) fn diff<'py>(
     py: Python<'py>,
     source: &Arc<Source>,
     other: &Bound<'py, PyAny>,
-    topics: Option<Vec<String>>,
-    limit: usize,
+    options: DiffOptions,
 ) -> PyResult<Bound<'py, PyAny>> {
     let there = match (other.cast::<Cluster>(), other.cast::<Client>()) {
         (Ok(cluster), _) => cluster.get().source()?,
@@ -59,7 +71,7 @@ pub(super) fn diff<'py>(
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),
             _ => Vec::new(),
         };
-        let found = strandline::snapshot::diff((&here, &there), topics.as_deref(), limit, &shared)?;
+        let found = strandline::snapshot::diff((&here, &there), &options, &shared)?;
         let first: Vec<Vec<String>> = found.iter().take(SHOWN).map(texts).collect();
         Ok::<_, DiffError>((diff_table(&found)?, first))
     })?;
@@ -79,8 +91,8 @@ pub(super) fn restore(
     data_dir: &Path,
     brokers: NodeId,
 ) -> PyResult<()> {
-    let restored = runtime::outside(py, || settings.restore(snapshot, data_dir, brokers, None, false));
-    restored.map(drop).map_err(|error| fork::failed(&error))
+    let restored = runtime::outside(py, || settings.restore(snapshot, data_dir, brokers, None, true));
+    source::warn(py, &restored.map_err(|error| fork::failed(&error))?.notes)
 }
 
 /// Returns whether a function has a parameter `headers`. Some functions do not show their parameters.
@@ -124,7 +136,8 @@ impl Cluster {
     /// Write a snapshot of this cluster, as of one moment during this call.
     ///
     /// It has what `fork` copies: records, groups, transactions, users, rights and configs. Read it with `open_log`, and
-    /// start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile.
+    /// start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile. Records that are only
+    /// in the object store are downloaded, so the snapshot does not depend on the store.
     ///
     /// Parameters
     /// ----------
@@ -159,10 +172,10 @@ impl Cluster {
 impl Client {
     /// Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
     ///
-    /// It has the records with their offsets, timestamps and headers, the configs of the topics, the committed offsets of
-    /// groups, and the access control entries, quotas and users that this client may read. No cluster returns passwords, so
-    /// these users cannot log in until the new cluster sets new ones. A slice of production becomes the fixture of a test:
-    /// `Cluster(from_snapshot=...)`.
+    /// It has the records with their offsets, timestamps and headers, the configs of the topics, the offsets and configs
+    /// of all kinds of groups, and the access control entries, quotas and users that this client may read. No cluster
+    /// returns passwords, so these users cannot log in until the new cluster sets new ones. A slice of production becomes
+    /// the fixture of a test: `Cluster(from_snapshot=...)`.
     ///
     /// Parameters
     /// ----------
@@ -204,18 +217,19 @@ impl Client {
     ) -> PyResult<()> {
         let admin = self.source()?.asker()?;
         let mask = mask.map(self::mask).transpose()?;
+        let (values, _) =
+            Values::broker(std::iter::empty::<(&str, &str)>()).map_err(|error| errors::invalid(error.to_string()))?;
         let mut work = runtime::apart(move || {
-            let node =
-                Values::broker(std::iter::empty::<(&str, &str)>()).map_or(1, |(values, _)| rules::node_id(&values));
             let now = SystemClock::shared().now();
-            fetch_snapshot(&RealFs::shared(), &admin, &path, topics.as_deref(), mask, node, now).map(drop)
+            fetch_snapshot(&RealFs::shared(), &admin, &path, topics.as_deref(), mask, &values, now)
         })?;
-        runtime::join(py, &mut work)?.map_err(|error| match error {
+        let written = runtime::join(py, &mut work)?.map_err(|error| match error {
             FetchedError::Client(error) => errors::client(error),
             FetchedError::Scan(error) => scan::error(error),
             FetchedError::Copy(error) => fork::failed(&error),
             error @ FetchedError::Mask(_) => errors::invalid(error.to_string()),
             error @ FetchedError::Record { .. } => errors::coded(ErrorCode::INVALID_RECORD, error.to_string()),
-        })
+        })?;
+        source::warn(py, &written.notes)
     }
 }

@@ -109,20 +109,38 @@ async fn record_count(admin: &Client, view: &TopicView) -> Result<i64> {
     Ok(admin.count_records(&ranges, PATIENCE / 2).await.into_iter().sum())
 }
 
-/// Returns the size of the leaders' logs in bytes.
-async fn size(admin: &Client, view: &TopicView) -> Result<i64> {
-    let mut size = 0;
+/// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
+async fn sizes(admin: &Client, view: &TopicView) -> Result<(i64, Option<i64>)> {
+    let (mut local, mut remote) = (0, Some(0));
     for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
             let TopicPartition { topic, partition } = &replica.partition;
             let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
             let leads = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
             if leads && !replica.is_future {
-                size += replica.size;
+                local += replica.size;
+                remote = remote.zip(replica.remote_size).map(|(sum, size)| sum + size);
             }
         }
     }
-    Ok(size)
+    Ok((local, remote))
+}
+
+fn no_remote_size() -> PyErr {
+    let sentence = "the brokers cannot read the object store: local_size has the part on their disks";
+    errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence.to_owned())
+}
+
+impl Topic {
+    fn sizes(&self, py: Python<'_>) -> PyResult<(i64, Option<i64>)> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            sizes(admin, &view).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
 }
 
 /// Returns the topic's repr.
@@ -140,7 +158,13 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
     };
     let plural = if count == 1 { "" } else { "s" };
     let records = grouped(record_count(admin, &view).await?);
-    let size = bytes(size(admin, &view).await?);
+    let size = match sizes(admin, &view).await? {
+        (local, Some(0)) => bytes(local),
+        (local, Some(remote)) => {
+            format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
+        }
+        (local, None) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+    };
     Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
 }
 
@@ -206,16 +230,23 @@ impl Topic {
         runtime::wait(py, asking)?.map_err(errors::client)
     }
 
-    /// The size of the records on disk in bytes, counted once regardless of the replication factor.
+    /// The size of the records in bytes, counted once regardless of the replication factor: `local_size` plus `remote_size`.
     #[getter]
     fn size(&self, py: Python<'_>) -> PyResult<i64> {
-        let (source, name) = self.parts()?;
-        let admin = source.admin()?;
-        let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
-            size(admin, &view).await
-        };
-        runtime::wait(py, asking)?.map_err(errors::client)
+        let (local, remote) = self.sizes(py)?;
+        Ok(local + remote.ok_or_else(no_remote_size)?)
+    }
+
+    /// The size of the records on the brokers' disks in bytes, counted once regardless of the replication factor.
+    #[getter]
+    fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
+        Ok(self.sizes(py)?.0)
+    }
+
+    /// The size of the records that are only in the object store in bytes. Apache Kafka does not report it, so it is 0.
+    #[getter]
+    fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
+        self.sizes(py)?.1.ok_or_else(no_remote_size)
     }
 
     /// Return the offset of the first available record, for each partition in order.

@@ -1,17 +1,23 @@
-//! Who may use a cluster, and how much: access control entries, quotas and users, as far as a client may read them.
+//! The settings of a cluster: access control entries, quotas, users and the defaults of topics, as far as a client may read them.
 //!
 //! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
 
 use crate::client::ClientError;
 use crate::client::admin::Admin;
+use crate::client::admin::configs::Resource;
 use crate::client::admin::quotas::QuotaEntity;
 use crate::metadata::plan::{self, NewScram, ScramChange};
 use crate::metadata::quotas::{QuotaChange, alter_quotas};
-use crate::metadata::{Image, MetadataRecord};
+use crate::metadata::records::ConfigRecord;
+use crate::metadata::{Image, MetadataRecord, ResourceType};
+use crate::protocol::Str;
 use crate::protocol::acl::AclFilter;
 use crate::security::sasl::Mechanism;
 
-/// Returns the records that create the entries, quotas and users of a cluster in the metadata `image`.
+/// Kafka's number for a dynamic config of all brokers.
+const OF_ALL_BROKERS: i8 = 3;
+
+/// Returns the records that create the settings of a cluster in the metadata `image`.
 ///
 /// # Errors
 /// The cluster does not answer.
@@ -40,6 +46,18 @@ pub(super) async fn records(admin: &Admin, image: &Image) -> Result<Vec<Metadata
         // A request may change only one credential of a user.
         records.extend(changes.flat_map(|change| plan::alter_scram(image, vec![change]).1));
         tracing::info!(user, "copied a user without the password, which no cluster returns");
+    }
+    // A topic without a retention of its own would get a week, and lose its older records.
+    for (_, configs) in readable(admin.describe_configs(&[Resource::Broker(None)], false).await)? {
+        let defaults = readable(configs)?.into_iter().filter(|config| config.source == OF_ALL_BROKERS);
+        records.extend(defaults.filter(|config| config.name.starts_with("log.")).map(|config| {
+            MetadataRecord::Config(ConfigRecord {
+                resource_type: ResourceType::Broker as i8,
+                resource_name: Str::default(),
+                name: Str::from(config.name),
+                value: config.value.map(Str::from),
+            })
+        }));
     }
     Ok(records)
 }

@@ -4,12 +4,12 @@
 //! or damaged anywhere is refused.
 
 use std::io::{self, IoSlice, Read, Write};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use super::CopyError;
-use super::folder::{self, MANIFEST, Manifest, files};
-use crate::log::fs::{File, FileSystem, OpenMode, remove_if_there, with_suffix};
+use super::folder::{MANIFEST, MAX_LEN, Manifest, damaged, files};
+use crate::log::fs::{File, FileSystem, OpenMode};
 
 /// The level of zstd: fast, because most records are compressed already.
 const LEVEL: i32 = 1;
@@ -71,22 +71,36 @@ pub(super) fn pack(fs: &dyn FileSystem, root: &Path, to: &Path) -> Result<(), Co
     packing().map_err(CopyError::file(to))
 }
 
-/// Gives a complete snapshot its name, as a folder or as one file. It replaces an older snapshot, and nothing else.
-///
-/// # Errors
-/// File system errors; there is something else at `path`.
-pub fn publish(fs: &dyn FileSystem, part: &Path, path: &Path) -> Result<Manifest, CopyError> {
-    let manifest = Manifest::open(fs, part)?;
-    if !is_archive(path) {
-        return folder::publish(fs, part, path).map(|()| manifest);
+/// Returns the name of a file in a snapshot; `None` if it would be outside. `tar -C DIR .` begins each name with a dot.
+fn name_inside(path: &Path) -> Option<PathBuf> {
+    let parts = path.components().filter(|part| *part != Component::CurDir);
+    parts.map(|part| matches!(part, Component::Normal(_)).then_some(part)).collect()
+}
+
+/// Checks that a snapshot may get the name `path`: there is no such file, or it is empty or an older snapshot.
+pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyError> {
+    if fs.stat(path).map_err(CopyError::file(path))?.is_none_or(|stat| stat.len == 0) {
+        return Ok(());
     }
-    let packed = with_suffix(path, ".packed");
-    let packing = pack(fs, part, &packed).and_then(|()| fs.rename(&packed, path).map_err(CopyError::file(path)));
-    fs.remove_dir_all(part).map_err(CopyError::file(part))?;
-    if packing.is_err() {
-        remove_if_there(fs, &packed).map_err(CopyError::file(&packed))?;
+    let is_snapshot = || -> io::Result<bool> {
+        let zstd = zstd::stream::read::Decoder::new(Stream { file: fs.open(path, OpenMode::Read)?, at: 0 })?;
+        for entry in tar::Archive::new(zstd).entries()? {
+            let entry = entry?;
+            if name_inside(&entry.path()?).is_some_and(|name| name == Path::new(MANIFEST)) {
+                return Ok(
+                    serde_json::from_reader::<_, Manifest>(io::BufReader::new(entry.take(MAX_LEN as u64))).is_ok()
+                );
+            }
+        }
+        Ok(false)
+    };
+    match is_snapshot() {
+        Ok(true) => Ok(()),
+        _ => Err(damaged(
+            path,
+            "it is not a whole snapshot: a snapshot needs a new path, or that of an older snapshot".to_owned(),
+        )),
     }
-    packing.map(|()| manifest)
 }
 
 /// Writes the files of an archive into the new folder `to`.
@@ -94,19 +108,21 @@ pub fn publish(fs: &dyn FileSystem, part: &Path, path: &Path) -> Result<Manifest
 /// # Errors
 /// The archive is damaged, or was cut off.
 pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyError> {
-    let mut last = String::new();
+    let (file, mut last) = (fs.open(from, OpenMode::Read).map_err(CopyError::file(from))?, String::new());
     let mut unpacking = || -> io::Result<()> {
-        let file = fs.open(from, OpenMode::Read)?;
-        let zstd = zstd::stream::read::Decoder::new(Stream { file, at: 0 })?;
+        let zstd = zstd::stream::read::Decoder::new(Stream { file: file.clone(), at: 0 })?;
         let mut tar = tar::Archive::new(zstd);
         for entry in tar.entries()? {
             let mut entry = entry?;
-            let name = entry.path()?.into_owned();
-            // An archive may come from anywhere, and its files must stay in the folder.
-            if !name.components().all(|part| matches!(part, Component::Normal(_))) {
-                let text = format!("{} is not a name in a snapshot", name.display());
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            let (given, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+            if kind.is_dir() || kind.is_pax_global_extensions() {
+                continue;
             }
+            // An archive may come from anywhere, and its files must stay in the folder.
+            let Some(name) = name_inside(&given).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
+                let text = format!("{} is not a file of a snapshot", given.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            };
             last = name.display().to_string();
             let path = to.join(&name);
             if let Some(dir) = path.parent() {

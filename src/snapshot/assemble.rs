@@ -7,17 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::broker::{CopiedPartition, SettleError, is_copied, settle};
-use crate::common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
-use crate::config::Values;
+use crate::broker::{CopiedPartition, SettleError, is_copied};
+use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use crate::controller::{ControllerError, Voter, write_metadata};
 use crate::log::checkpoint::{self, Offsets};
 use crate::log::dir::CLEAN_SHUTDOWN;
 use crate::log::fs::{Durability, FileSystem, SharedFs, replace_file};
 use crate::log::meta_properties::{self, MetaProperties};
-use crate::log::{StorageError, copy_log};
+use crate::log::{Handles, Log, LogConfig, LogOptions, StorageError, copy_log};
 use crate::metadata::Image;
 use crate::tiered::topics::TopicsError;
+
+/// How many files of a log stay open.
+const MAX_OPEN_FILES: usize = 64;
 
 /// Why a copy cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +58,20 @@ pub enum CopyError {
     /// The topic does not exist.
     #[error("topic {0:?} does not exist")]
     UnknownTopic(String),
+    /// Records are in an object store that only the brokers can read.
+    #[error("{0} has records in an object store that only its brokers can read: take the snapshot through a client")]
+    NoStore(TopicPartition),
+    /// A snapshot has only the later records of a partition, and so cannot be cut at a moment before them.
+    #[error(
+        "this snapshot has the records of {partition} before offset {offset} only in the object store, and none that is \
+         older than that time: choose a later time, or restore all of it and take a new snapshot"
+    )]
+    RemoteMoment {
+        /// The partition.
+        partition: TopicPartition,
+        /// Its first offset in the snapshot.
+        offset: Offset,
+    },
     /// The copy cannot read the old segments in the object store.
     #[error(transparent)]
     OldSegments(#[from] TopicsError),
@@ -88,10 +104,37 @@ pub struct Assembled {
     pub image: Image,
     /// The replicas of each partition in the original cluster, by topic.
     pub replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
-    root: PathBuf,
-    ends: Offsets,
-    starts: Offsets,
-    cleaned: Offsets,
+    pub(super) root: PathBuf,
+    pub(super) ends: Offsets,
+    pub(super) starts: Offsets,
+    /// The ends of the compacted parts.
+    pub(super) cleaned: Offsets,
+    /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
+    pub(super) unchecked: Vec<TopicPartition>,
+    /// A sentence for each way in which the copy differs from its origin.
+    pub(super) notes: Vec<String>,
+}
+
+/// Opens or creates the log of a partition in a copy.
+pub(super) fn open_log(
+    fs: &SharedFs,
+    root: &Path,
+    partition: &TopicPartition,
+    clean: bool,
+    now: Timestamp,
+) -> Result<Log, StorageError> {
+    let options = LogOptions {
+        partition: partition.clone(),
+        dir: root.join(partition.to_string()),
+        config: LogConfig { max_message_bytes: i32::MAX as usize, ..LogConfig::default() },
+        handles: Handles::new(fs.clone(), MAX_OPEN_FILES),
+        recovery_point: 0,
+        log_start_offset: 0,
+        cleaned_to: 0,
+        clean,
+        now,
+    };
+    Ok(Log::open(options)?.0)
 }
 
 /// For each partition, the broker that led it, and what that broker has written.
@@ -132,15 +175,14 @@ fn choose<'a>(image: &Image, parts: &'a [Parts], topics: Option<&[String]>) -> R
 
 /// What to copy.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted<'a> {
+pub struct CopySpec<'a> {
     /// The topics; `None` for all.
     pub topics: Option<&'a [String]>,
     /// The only broker of the copy; `None` if it has the same brokers as the original.
     pub only: Option<NodeId>,
 }
 
-/// Makes the log dir `root` of the partitions that the brokers have written, and settles it. `image` was read after the
-/// cut.
+/// Makes the log dir `root` of the partitions that the brokers have written. `image` was read after the cut.
 ///
 /// # Errors
 /// [`CopyError`]. The folder is then incomplete.
@@ -149,15 +191,13 @@ pub fn assemble(
     root: &Path,
     image: &Image,
     parts: &[Parts],
-    wanted: &Wanted<'_>,
-    values: &Values,
-    now: Timestamp,
+    spec: &CopySpec<'_>,
 ) -> Result<Assembled, CopyError> {
-    let unknown = wanted.topics.into_iter().flatten().find(|topic| image.topic(topic).is_none());
+    let unknown = spec.topics.into_iter().flatten().find(|topic| image.topic(topic).is_none());
     if let Some(topic) = unknown {
         return Err(CopyError::UnknownTopic(topic.clone()));
     }
-    let chosen = choose(image, parts, wanted.topics)?;
+    let chosen = choose(image, parts, spec.topics)?;
     fs.create_dir_all(root).map_err(CopyError::file(root))?;
     for (id, (part, _)) in &chosen {
         let name = id.to_string();
@@ -174,30 +214,29 @@ pub fn assemble(
     }
     let latest =
         |topic: &str, index: i32| chosen.get(&TopicPartition::new(topic, index)).map(|(_, copied)| copied.leader_epoch);
-    let on_one = |_: &str, _: i32| wanted.only.into_iter().collect();
-    let replicas = wanted.only.map(|_| &on_one as &dyn Fn(&str, i32) -> Vec<NodeId>);
-    let mut copy = image.copy(|topic| is_copied(topic, wanted.topics), replicas, latest)?;
-    let open: Vec<TopicPartition> =
+    let on_one = |_: &str, _: i32| spec.only.into_iter().collect();
+    let replicas = spec.only.map(|_| &on_one as &dyn Fn(&str, i32) -> Vec<NodeId>);
+    let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest)?;
+    let unchecked: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
-    let settled = settle(fs.clone(), root, &copy, values, &open, None, now)?;
-    copy.set_next_producer_id(settled.next_producer_id)?;
     let offsets = |offset: fn(&CopiedPartition) -> i64| -> Offsets {
         chosen.iter().map(|(id, (_, copied))| (id.clone(), offset(copied))).filter(|(_, offset)| *offset > 0).collect()
     };
-    let mut ends = offsets(|copied| copied.log_end);
-    ends.extend(settled.ends.into_iter().filter(|(id, _)| chosen.contains_key(id)));
+    let ends = offsets(|copied| copied.log_end);
     let (starts, cleaned) = (offsets(|copied| copied.log_start), offsets(|copied| copied.cleaned_to));
     let replicas = image.topics().filter(|topic| copy.topic(&topic.name).is_some()).map(|topic| {
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
     });
     let replicas = replicas.collect();
-    Ok(Assembled { image: copy, replicas, root: root.to_owned(), ends, starts, cleaned })
+    Ok(Assembled { replicas, ends, starts, cleaned, unchecked, ..Assembled::new(copy, root) })
 }
 
 impl Assembled {
-    /// Returns the copy in the folder `root`, whose logs have these ends, starts, and ends of their compacted parts.
-    pub(super) fn of(image: Image, root: PathBuf, ends: Offsets, starts: Offsets, cleaned: Offsets) -> Assembled {
-        Assembled { image, replicas: BTreeMap::new(), root, ends, starts, cleaned }
+    /// Returns the copy in the folder `root`, which has no logs yet.
+    pub(super) fn new(image: Image, root: &Path) -> Assembled {
+        let (ends, starts, cleaned) = Default::default();
+        let (replicas, unchecked, notes) = Default::default();
+        Assembled { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes }
     }
 
     /// Returns whether a broker has a replica of the partition.

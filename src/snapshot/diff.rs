@@ -6,11 +6,12 @@
 //! | `topic` | text | the topic |
 //! | `partition` | int | the partition, for records and offsets |
 //! | `offset` | int | the offset of the record |
-//! | `name` | text | the name of the config, or the id of the group |
-//! | `here`, `there` | text | the value in each cluster; null if it has none |
+//! | `name` | text | the name of the config, the id of the group, or the parts in which two records differ |
+//! | `here`, `there` | text | the value in each cluster, or the first of these parts; null if it has none |
 //!
 //! Records are compared by offset, timestamp, key, value and headers, without markers of transactions and aborted records.
 
+mod record;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +22,14 @@ use arrow_array::builder::{Int32Builder, Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
 
+use super::groups::is_share_group;
 use crate::arrow::ScanError;
 use crate::client::ClientError;
 use crate::client::admin::Admin;
 use crate::client::admin::configs::Resource;
 use crate::common::ids::{NodeId, Offset, TopicPartition};
+use crate::config::topic as key;
+use crate::protocol::ErrorCode;
 
 /// Kafka's number for a config of the topic itself.
 const OF_TOPIC: i8 = 1;
@@ -48,6 +52,20 @@ pub enum DiffError {
     Arrow(#[from] ArrowError),
 }
 
+/// What [`diff`] compares.
+#[derive(Debug, Clone, Default)]
+pub struct DiffOptions {
+    /// The topics; `None` for all but internal ones.
+    pub topics: Option<Vec<String>>,
+    /// The largest number of differences.
+    pub limit: usize,
+    /// What does not count: `timestamp`, `offset`, `key`, `value`, `header:NAME`, or a field of JSON values with dots for fields
+    /// of fields, which may begin with `value.`. Without offsets, the records of a partition are matched in their order.
+    pub ignore: Vec<String>,
+    /// Whether the records of each key are matched in their order, whatever their partitions and offsets.
+    pub by_key: bool,
+}
+
 /// One difference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Difference {
@@ -59,7 +77,7 @@ pub struct Difference {
     pub partition: Option<i32>,
     /// The offset of the record.
     pub offset: Option<Offset>,
-    /// The name of the config, or the id of the group.
+    /// The name of the config, the id of the group, or the parts in which two records differ.
     pub name: Option<String>,
     /// The value in the first cluster.
     pub here: Option<String>,
@@ -80,29 +98,34 @@ struct Topic {
     configs: BTreeMap<String, String>,
 }
 
-/// Returns the first `limit` differences between two clusters, in these topics or in all. Blocks on requests, so call it on
-/// a thread that does not belong to the clients' runtime.
+/// Returns the first differences between two clusters. Blocks on requests, so call it on a thread that
+/// does not belong to the clients' runtime.
 ///
 /// # Errors
 /// [`DiffError`].
 pub fn diff(
     (here, there): (&Admin, &Admin),
-    topics: Option<&[String]>,
-    limit: usize,
+    options: &DiffOptions,
     shared: SharedOffsets<'_>,
 ) -> Result<Vec<Difference>, DiffError> {
+    let (topics, limit) = (options.topics.as_deref(), options.limit);
     let (ours, theirs) = (contents(here, topics)?, contents(there, topics)?);
     let mut found = Vec::new();
     for (name, pair) in pairs(&ours.topics, &theirs.topics) {
         let before = found.len();
         if let (Some(our), Some(their)) = pair {
             found.extend(settings(our, their));
-            for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)) {
+            if options.by_key {
+                records::compare_by_key((here, there), name, options, &mut found)?;
+            }
+            for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)).filter(|_| !options.by_key) {
                 let shared = match leaders {
-                    (Some(our), Some(their)) => shared(&TopicPartition::new(name.as_str(), partition), [*our, *their]),
+                    (Some(our), Some(their)) if !options.ignores("offset") => {
+                        shared(&TopicPartition::new(name.as_str(), partition), [*our, *their])
+                    }
                     _ => Vec::new(),
                 };
-                records::compare((here, there), (name, partition), &shared, limit, &mut found)?;
+                records::compare((here, there), (name, partition), &shared, options, &mut found)?;
             }
         } else {
             let exists = |topic: Option<&Topic>| topic.map(|_| "exists".to_owned());
@@ -118,7 +141,8 @@ pub fn diff(
             break;
         }
     }
-    let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, (our, their))| our != their);
+    let has_offsets = !options.by_key && !options.ignores("offset");
+    let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, (our, their))| has_offsets && our != their);
     found.extend(offsets.map(|((group, id), (our, their))| Difference {
         what: "offset",
         topic: id.topic.clone(),
@@ -170,16 +194,27 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffEr
         let mut topics = BTreeMap::new();
         for (topic, (_, configs)) in found.iter().zip(configs) {
             let own = configs?.into_iter().filter(|config| config.source == OF_TOPIC);
+            // Each fork has another origin.
+            let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
             let configs = own.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
             topics.insert(topic.name.to_string(), Topic { leaders, configs });
         }
         let mut offsets = BTreeMap::new();
         for group in admin.list_groups().await? {
-            // Share groups have no committed offsets.
-            let Ok(committed) = admin.group_offsets(&group.id, None).await else { continue };
-            let own = committed.into_iter().filter(|(id, _)| is_wanted(&id.topic));
-            offsets.extend(own.map(|(id, committed)| ((group.id.clone(), id), committed.offset)));
+            let positions = match is_share_group(&group) {
+                true => admin.share_start_offsets(&group.id).await,
+                false => admin
+                    .group_offsets(&group.id, None)
+                    .await
+                    .map(|committed| committed.into_iter().map(|(id, committed)| (id, committed.offset)).collect()),
+            };
+            let positions = match positions {
+                Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => continue,
+                positions => positions?,
+            };
+            let own = positions.into_iter().filter(|(id, _)| is_wanted(&id.topic));
+            offsets.extend(own.map(|(id, offset)| ((group.id.clone(), id), offset)));
         }
         Ok(Contents { topics, offsets })
     })

@@ -1,40 +1,47 @@
 //! A snapshot of any Kafka cluster, through its protocol.
 //!
 //! Record batches are written as the brokers return them, so records keep their offsets, timestamps and headers. Configs
-//! of topics, committed offsets of groups, access control entries, quotas and users come with them, as far as the client may
-//! read them.
+//! of topics, groups, access control entries, quotas and users come with them, as far as the client may read them.
 //!
-//! The ends of all partitions are requested before the first record is read, and only committed transactions before them
-//! are complete. The cluster goes on meanwhile, so a transaction that ends at that moment may be in some partitions only.
+//! ```text
+//! 1. wait for the markers of transactions whose commit has begun
+//! 2. read the positions of the groups, so that none has passed records whose results the snapshot lacks
+//! 3. read the high watermarks of all partitions
+//! 4. read the records before them. Transactions that are open there are aborted in the copy
+//! ```
+//! The cluster goes on meanwhile, so a transaction that ends during step 3 may be in some partitions only.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::assemble::{Assembled, CopyError, Target, identity};
+use super::access;
+use super::assemble::{Assembled, CopyError, open_log};
 use super::folder::{self, Manifest};
+use super::groups::Groups;
 use super::mask::Mask;
-use super::{access, archive};
 use crate::arrow::source::{PartitionRange, Source};
 use crate::arrow::{FetchSource, ScanError};
-use crate::broker::write_offsets;
+use crate::broker::write_positions;
 use crate::client::ClientError;
 use crate::client::admin::Admin;
 use crate::client::admin::configs::Resource;
 use crate::client::metadata::TopicView;
+use crate::client::offsets::{EARLIEST, LATEST};
 use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::log::checkpoint::Offsets;
-use crate::log::fs::{Durability, SharedFs};
-use crate::log::{AppendError, Handles, Log, LogConfig, LogOptions};
-use crate::metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
-use crate::metadata::{Image, MetadataRecord, plan};
+use crate::config::{Values, rules};
+use crate::log::AppendError;
+use crate::log::fs::{OpenMode, SharedFs};
+use crate::metadata::records::{PartitionRecord, TopicRecord};
+use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
 use crate::protocol::Str;
 use crate::record::{BatchError, batches};
 
-/// How many files stay open.
-const MAX_OPEN_FILES: usize = 64;
+/// The pause between two requests for the transactions whose commit has begun.
+const REST: Duration = Duration::from_millis(10);
 /// Kafka's number for a config of the topic itself.
 const OF_TOPIC: i8 = 1;
 
@@ -77,8 +84,8 @@ impl From<crate::metadata::image::ImageError> for FetchedError {
     }
 }
 
-/// Writes a snapshot of these topics, or of all, to `path`. It has one broker, `node`. Blocks on requests, so call it on a
-/// thread that does not belong to the client's runtime.
+/// Writes a snapshot of these topics, or of all, to `path`. Its only broker has the configs `values`. Blocks on requests,
+/// so call it on a thread that does not belong to the client's runtime.
 ///
 /// # Errors
 /// [`FetchedError`]. Nothing is left at `path`.
@@ -88,90 +95,101 @@ pub fn fetch_snapshot(
     path: &Path,
     topics: Option<&[String]>,
     mut mask: Option<Mask>,
-    node: NodeId,
+    values: &Values,
     now: Timestamp,
 ) -> Result<Manifest, FetchedError> {
-    let part = folder::begin(fs.as_ref(), path)?;
-    let copy = Fetched::new(fs, admin, &part, node, now)?;
-    if let Err(error) = copy.write(topics, &mut mask) {
-        if fs.stat(&part).is_ok_and(|found| found.is_some()) {
-            fs.remove_dir_all(&part).map_err(CopyError::file(&part))?;
-        }
-        return Err(error);
-    }
-    Ok(archive::publish(fs.as_ref(), &part, path)?)
+    let (workspace, node) = (folder::begin(fs, path)?, rules::node_id(values));
+    let mut image = Image::default();
+    plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
+    let root = workspace.folder();
+    fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
+    let mut fetched = Fetched { fs, admin, node, now, copy: Assembled::new(image, &root) };
+    fetched.write(topics, &mut mask, values)?;
+    let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
+    Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
 }
 
 /// The copy of a cluster, as far as it is written.
 struct Fetched<'a> {
     fs: &'a SharedFs,
     admin: &'a Admin,
-    root: &'a Path,
     /// Its only broker.
     node: NodeId,
     now: Timestamp,
-    image: Image,
-    ends: Offsets,
-    starts: Offsets,
+    copy: Assembled,
 }
 
 impl Fetched<'_> {
-    fn new<'a>(
-        fs: &'a SharedFs,
-        admin: &'a Admin,
-        root: &'a Path,
-        node: NodeId,
-        now: Timestamp,
-    ) -> Result<Fetched<'a>, FetchedError> {
-        let mut image = Image::default();
-        plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
-        Ok(Fetched { fs, admin, root, node, now, image, ends: Offsets::new(), starts: Offsets::new() })
-    }
-
     fn wait<T>(&self, request: impl Future<Output = T>) -> T {
         self.admin.network().doors().runtime.block_on(request)
     }
 
-    fn write(mut self, topics: Option<&[String]>, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
-        let topics = match topics {
+    fn write(
+        &mut self,
+        topics: Option<&[String]>,
+        mask: &mut Option<Mask>,
+        values: &Values,
+    ) -> Result<(), FetchedError> {
+        let mut topics = match topics {
             None => self.wait(self.admin.list_topics(false))?,
             Some(names) => {
                 let each = self.wait(self.admin.describe_topics(names))?;
                 each.into_iter().map(|(_, topic)| topic).collect::<Result<Vec<_>, _>>()?
             }
         };
-        let source =
-            |topic: &Arc<TopicView>| FetchSource::new(self.admin.network().clone(), &topic.name, self.admin.timeout());
-        let sources: Vec<FetchSource> = topics.iter().map(source).collect();
-        let bounds = sources.iter().map(|source| source.bounds(true)).collect::<Result<Vec<_>, _>>()?;
-        for ((topic, source), bounds) in topics.iter().zip(&sources).zip(bounds) {
-            let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
-            self.add_topic(topic, id)?;
-            for range in bounds {
-                self.add_records(source, TopicPartition::new(&*topic.name, range.partition), id, range, mask)?;
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.dedup_by(|a, b| a.name == b.name);
+        let ids = topics.iter().map(|topic| self.add_topic(topic)).collect::<Result<Vec<_>, _>>()?;
+        let note = self.wait(wait_for_commits(self.admin))?;
+        let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
+        let groups = self.wait(Groups::read(self.admin, is_copied))?;
+        let ranges = self.wait(ranges(self.admin, &topics))?;
+        for ((topic, id), ranges) in topics.iter().zip(ids).zip(ranges) {
+            let source =
+                FetchSource::new(self.admin.network().clone(), &topic.name, self.admin.timeout()).with_id(topic.id);
+            for range in ranges {
+                self.add_records(&source, TopicPartition::new(&*topic.name, range.partition), id, range, mask)?;
             }
         }
         if let Some(mask) = mask {
             mask.check().map_err(FetchedError::Mask)?;
         }
-        let access = self.wait(access::records(self.admin, &self.image))?;
-        access.iter().try_for_each(|record| self.image.apply(record))?;
-        self.add_groups()?;
-        self.finish(&topics)
+        let access = self.wait(access::records(self.admin, &self.copy.image))?;
+        let copy = &mut self.copy;
+        access.iter().try_for_each(|record| copy.image.apply(record))?;
+        groups.configure(&mut copy.image)?;
+        let written =
+            write_positions(self.fs, &copy.root, &mut copy.image, self.node, &groups.positions, values, self.now);
+        copy.ends.extend(written.map_err(CopyError::from)?);
+        copy.notes.extend(note.into_iter().chain(groups.notes));
+        Ok(())
     }
 
-    fn add_topic(&mut self, topic: &TopicView, id: Uuid) -> Result<(), FetchedError> {
-        self.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
-        for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
-            self.image.apply(&partition_record(id, index, self.node))?;
+    /// Adds a topic with its configs to the metadata, and returns its id.
+    fn add_topic(&mut self, topic: &TopicView) -> Result<Uuid, FetchedError> {
+        let described = self.wait(self.admin.describe_configs(&[Resource::Topic(topic.name.to_string())], false))?;
+        let (image, id) = (&mut self.copy.image, if topic.id.is_zero() { Uuid::random() } else { topic.id });
+        image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            image.apply(&MetadataRecord::Partition(PartitionRecord {
+                partition_id: index,
+                topic_id: id,
+                leader: self.node,
+                leader_epoch: partition.leader_epoch.max(0),
+                isr: vec![self.node],
+                replicas: vec![self.node],
+                directories: vec![Uuid::ZERO],
+                ..Default::default()
+            }))?;
         }
-        let resource = [Resource::Topic(topic.name.to_string())];
-        for (_, configs) in self.wait(self.admin.describe_configs(&resource, false))? {
+        for (_, configs) in described {
             for config in configs?.into_iter().filter(|config| config.source == OF_TOPIC) {
-                self.image.apply(&topic_config(&topic.name, &config.name, config.value.as_deref()))?;
+                image.set_config((ResourceType::Topic, &topic.name), &config.name, config.value.as_deref())?;
             }
         }
-        Ok(())
+        let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
+        self.copy.replicas.insert(topic.name.to_string(), replicas);
+        Ok(id)
     }
 
     /// Copies these records of a partition.
@@ -183,7 +201,8 @@ impl Fetched<'_> {
         range: PartitionRange,
         mask: &mut Option<Mask>,
     ) -> Result<(), FetchedError> {
-        let mut log = self.open(&partition)?;
+        let mut log = open_log(self.fs, &self.copy.root, &partition, false, self.now)?;
+        let mut last_producer = -1;
         log.set_topic_id(topic_id)?;
         let mut cursor = source.open(range, false)?;
         while let Some(chunk) = cursor.next()? {
@@ -201,6 +220,7 @@ impl Fetched<'_> {
                 if log.log_end_offset() == 0 && offset > 0 {
                     log.truncate_fully_and_start_at(offset, self.now)?;
                 }
+                last_producer = batch.producer_id().max(last_producer);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {
                         mask.apply(&partition.topic, &batch).map_err(|problem| fail(offset, problem))?
@@ -216,82 +236,57 @@ impl Fetched<'_> {
             log.truncate_fully_and_start_at(range.end, self.now)?;
         }
         log.close_unsynced(self.now)?;
+        if log.log_end_offset() < range.end {
+            // Compaction has removed its last records. The name of an empty segment keeps the log end offset.
+            let path = log.dir().join(format!("{:020}.log", range.end));
+            self.fs.open(&path, OpenMode::Create).map_err(CopyError::file(&path))?;
+        }
         if range.start > 0 {
-            self.starts.insert(partition.clone(), range.start);
+            self.copy.starts.insert(partition.clone(), range.start);
         }
-        self.ends.insert(partition, log.log_end_offset());
+        self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
+        self.copy.ends.insert(partition.clone(), log.log_end_offset().max(range.end));
+        self.copy.unchecked.push(partition);
         Ok(())
-    }
-
-    /// Creates the log of a partition.
-    fn open(&self, partition: &TopicPartition) -> Result<Log, FetchedError> {
-        let options = LogOptions {
-            partition: partition.clone(),
-            dir: self.root.join(partition.to_string()),
-            config: LogConfig { max_message_bytes: i32::MAX as usize, ..LogConfig::default() },
-            handles: Handles::new(self.fs.clone(), MAX_OPEN_FILES),
-            recovery_point: 0,
-            log_start_offset: 0,
-            cleaned_to: 0,
-            clean: false,
-            now: self.now,
-        };
-        Ok(Log::open(options)?.0)
-    }
-
-    /// Writes the committed offsets of all groups for the copied topics.
-    fn add_groups(&mut self) -> Result<(), FetchedError> {
-        let mut committed: BTreeMap<String, HashMap<TopicPartition, Offset>> = BTreeMap::new();
-        for group in self.wait(self.admin.list_groups())? {
-            // Share groups have no committed offsets.
-            let Ok(offsets) = self.wait(self.admin.group_offsets(&group.id, None)) else { continue };
-            let is_copied = |id: &TopicPartition| self.image.partition(&id.topic, id.partition).is_some();
-            let of_copied = offsets.into_iter().filter(|(id, _)| is_copied(id));
-            let of_copied: HashMap<_, _> = of_copied.map(|(id, committed)| (id, committed.offset)).collect();
-            if !of_copied.is_empty() {
-                committed.insert(group.id, of_copied);
-            }
-        }
-        if !committed.is_empty() {
-            let written = write_offsets(self.fs, self.root, &mut self.image, self.node, &committed, self.now);
-            self.ends.extend(written.map_err(CopyError::from)?);
-        }
-        Ok(())
-    }
-
-    /// Makes a snapshot of the folder.
-    fn finish(self, topics: &[Arc<TopicView>]) -> Result<(), FetchedError> {
-        let replicas = topics.iter().map(|topic| {
-            let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
-            (topic.name.to_string(), replicas)
-        });
-        let replicas: BTreeMap<String, Vec<Vec<NodeId>>> = replicas.collect();
-        let cluster_id = self.admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
-        let target = Target { root: self.root.to_owned(), meta: identity(&cluster_id, self.node) };
-        let copy = Assembled::of(self.image, self.root.to_owned(), self.ends, self.starts, Offsets::new());
-        copy.finish(self.fs.as_ref(), &target, &target.voters(), Durability::Lazy, self.now)?;
-        Ok(folder::seal(self.fs.as_ref(), self.root, &cluster_id, replicas, self.now)?)
     }
 }
 
-/// Returns the record of a partition with one replica.
-pub(super) fn partition_record(topic_id: Uuid, index: i32, node: NodeId) -> MetadataRecord {
-    MetadataRecord::Partition(PartitionRecord {
-        partition_id: index,
-        topic_id,
-        leader: node,
-        isr: vec![node],
-        replicas: vec![node],
-        directories: vec![Uuid::ZERO],
-        ..Default::default()
-    })
+/// Waits until the transactions whose commit has begun have their markers, because their producers count them as committed.
+/// Returns a sentence if some do not get them in time.
+async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> {
+    let (clock, states) = (&admin.network().doors().clock, ["PrepareCommit".to_owned()]);
+    let committing = async || match admin.list_transactions(&states, &[]).await {
+        Err(ClientError::UnsupportedVersion { .. }) => Ok(Vec::new()),
+        listed => listed,
+    };
+    let (mut waiting, deadline) = (committing().await?, clock.monotonic() + admin.timeout());
+    while let Some(first) = waiting.first() {
+        if clock.monotonic() >= deadline {
+            return Ok(Some(format!(
+                "the snapshot may lack records of transaction {}: its commit has not ended",
+                first.id
+            )));
+        }
+        clock.sleep(REST).await;
+        let still = committing().await?;
+        waiting.retain(|transaction| still.contains(transaction));
+    }
+    Ok(None)
 }
 
-fn topic_config(topic: &str, name: &str, value: Option<&str>) -> MetadataRecord {
-    MetadataRecord::Config(ConfigRecord {
-        resource_type: 2,
-        resource_name: Str::from(topic),
-        name: Str::from(name),
-        value: value.map(Str::from),
-    })
+/// Returns the offsets of all partitions of each topic, up to their high watermarks.
+async fn ranges(admin: &Admin, topics: &[Arc<TopicView>]) -> Result<Vec<Vec<PartitionRange>>, ClientError> {
+    let partitions = |topic: &Arc<TopicView>| -> Vec<TopicPartition> {
+        (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&*topic.name, index)).collect()
+    };
+    let all = |which| topics.iter().flat_map(partitions).map(|id| (id, which)).collect::<HashMap<_, _>>();
+    let ends = admin.list_offsets(&all(LATEST)).await?;
+    let starts = admin.list_offsets(&all(EARLIEST)).await?;
+    let range = |id: TopicPartition| match (starts.get(&id), ends.get(&id)) {
+        (Some(start), Some(end)) => {
+            Ok(PartitionRange { partition: id.partition, start: start.offset.min(end.offset), end: end.offset })
+        }
+        _ => Err(ClientError::timeout(format!("the offsets of {id}"), admin.timeout())),
+    };
+    topics.iter().map(|topic| partitions(topic).into_iter().map(range).collect()).collect()
 }

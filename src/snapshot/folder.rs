@@ -6,35 +6,35 @@
 //!   meta.properties  *-checkpoint  .kafka_cleanshutdown  __cluster_metadata-0/
 //!   flights-0/  flights-1/       each partition once, whatever the number of its replicas
 //! ```
-//! The list has the size of each file, and a checksum of those whose content has none of its own: record batches do.
+//! The list has the size and a checksum of each file. That of a segment covers what the CRCs of its batches leave out.
 //!
-//! Crash: a snapshot is written beside its path and renamed when all of it is synced. What remains of an interrupted one
-//! ends in `.part`, and the next snapshot removes it. An older snapshot that was about to be replaced ends in `.old`, and gets
-//! its name back.
+//! Crash: a snapshot is written in a workspace beside its path, and renamed when all of it is synced.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::CopyError;
-use crate::common::ids::{NodeId, Timestamp};
-use crate::log::damage_in;
-use crate::log::fs::{Durability, FileSystem, OpenMode, read_file, replace_file, with_suffix};
+use super::archive;
+use super::assemble::{Assembled, CopyError, Target, identity};
+use super::life::Lineage;
+use super::verify::Headers;
+use super::workspace::Workspace;
+use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition};
+use crate::config::Values;
+use crate::log::fs::{Durability, FileSystem, OpenMode, SharedFs, read_file, replace_file};
+use crate::metadata::topic_name::METADATA_TOPIC;
 
 /// The list's name.
 pub(super) const MANIFEST: &str = "snapshot.json";
-/// The suffix of an unfinished snapshot.
-const PART: &str = ".part";
-/// The suffix of a snapshot that is being replaced.
-const OLD: &str = ".old";
 const FORMAT: u32 = 1;
 /// The size limit of the list, and of a file with a checksum in it.
-const MAX_LEN: usize = 1 << 30;
+pub(super) const MAX_LEN: usize = 1 << 30;
 
 /// What a snapshot contains.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u32,
     /// The id of the cluster that it was taken of.
@@ -43,25 +43,67 @@ pub struct Manifest {
     pub taken: Timestamp,
     /// The replicas of each partition in that cluster, by topic.
     pub replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
-    files: BTreeMap<String, FileInfo>,
-}
-
-/// A file of a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct FileInfo {
-    size: u64,
-    /// The CRC-32C of its content, unless it is a segment or an index.
+    /// Whether a mask has changed its records.
+    #[serde(default)]
+    pub is_masked: bool,
+    /// A sentence for each thing that it lacks.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    pub(super) files: BTreeMap<String, FileInfo>,
+    /// The CRC-32C of the other fields.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     crc: Option<u32>,
 }
 
-/// Returns whether the file has record batches, which have checksums, or is an index, which can be built from them.
-fn checks_itself(name: &str) -> bool {
-    [".log", ".index", ".timeindex"].iter().any(|suffix| name.ends_with(suffix))
+/// A file of a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileInfo {
+    size: u64,
+    /// The CRC-32C of its content, unless it is a segment.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    crc: Option<u32>,
+    /// For a segment, the checksum of the headers of its batches.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub(super) headers: Option<u32>,
 }
 
-fn damaged(path: &Path, text: String) -> CopyError {
+/// Records that a snapshot has only in an object store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    /// Their partition.
+    pub partition: TopicPartition,
+    /// Their offsets.
+    pub offsets: Range<Offset>,
+    /// The folder of their topic in the store.
+    pub folder: String,
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Reference { partition, offsets: Range { start, end }, folder } = self;
+        write!(f, "the offsets {start} to {} of {partition} are only in the object store, in {folder}", end - 1)
+    }
+}
+
+pub(super) fn damaged(path: &Path, text: String) -> CopyError {
     CopyError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, text) }
+}
+
+/// Returns the partition whose log is in a folder; `None` for the metadata and for other folders.
+pub(super) fn partition_of(folder: &str) -> Option<TopicPartition> {
+    let (topic, index) = folder.rsplit_once('-').filter(|(topic, _)| *topic != METADATA_TOPIC)?;
+    Some(TopicPartition::new(topic, index.parse().ok()?))
+}
+
+/// Returns whether a broker or `open_log` would read a file.
+fn is_read(name: &str) -> bool {
+    match name.split_once('/') {
+        Some((folder, file)) => {
+            let is_log = partition_of(folder).is_some() || folder.starts_with(METADATA_TOPIC);
+            is_log && (file.starts_with(|first: char| first.is_ascii_digit()) || file.ends_with("-checkpoint"))
+        }
+        None => name.ends_with("-checkpoint"),
+    }
 }
 
 /// Returns the names of all files in a folder and the folders in it.
@@ -87,36 +129,42 @@ fn checksum(fs: &dyn FileSystem, path: &Path) -> Result<u32, CopyError> {
     Ok(crc32c::crc32c(&bytes.unwrap_or_default()))
 }
 
-/// Syncs all files of a complete log dir, and writes their list.
-///
-/// # Errors
-/// File system errors.
-pub fn seal(
-    fs: &dyn FileSystem,
-    root: &Path,
-    cluster_id: &str,
-    replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
-    taken: Timestamp,
-) -> Result<(), CopyError> {
+/// Syncs all files of a complete log dir, and writes their list with the other fields of `manifest`.
+fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest, CopyError> {
     let mut listed = BTreeMap::new();
     for name in files(fs, root)? {
         let path = root.join(&name);
         let file = fs.open(&path, OpenMode::Read).map_err(CopyError::file(&path))?;
         let size = file.sync().and_then(|()| file.len()).map_err(CopyError::file(&path))?;
-        let crc = if checks_itself(&name) { None } else { Some(checksum(fs, &path)?) };
-        listed.insert(name, FileInfo { size, crc });
+        let info = match name.ends_with(".log") {
+            true => FileInfo { size, crc: None, headers: Some(Headers::of(fs, &path)?.crc) },
+            false => FileInfo { size, crc: Some(checksum(fs, &path)?), headers: None },
+        };
+        listed.insert(name, info);
     }
     for entry in fs.list(root).map_err(CopyError::file(root))?.into_iter().filter(|entry| entry.is_dir) {
         let dir = root.join(entry.name);
         fs.sync_dir(&dir).map_err(CopyError::file(&dir))?;
     }
-    let manifest = Manifest { format: FORMAT, cluster_id: cluster_id.to_owned(), taken, replicas, files: listed };
+    let mut manifest = Manifest { format: FORMAT, files: listed, ..manifest };
+    manifest.crc = Some(manifest.checksum());
     let path = root.join(MANIFEST);
     let text = serde_json::to_vec_pretty(&manifest).map_err(|error| damaged(&path, error.to_string()))?;
-    replace_file(fs, &path, &text, Durability::Synced).map_err(CopyError::file(&path))
+    replace_file(fs, &path, &text, Durability::Synced).map_err(CopyError::file(&path))?;
+    Ok(manifest)
 }
 
 impl Manifest {
+    fn checksum(&self) -> u32 {
+        // Numbers, texts and lists are always valid JSON.
+        crc32c::crc32c(&serde_json::to_vec(&Manifest { crc: None, ..self.clone() }).unwrap_or_default())
+    }
+
+    /// Returns the folders that have its files.
+    pub(super) fn folders(&self) -> BTreeSet<&str> {
+        self.files.keys().filter_map(|name| Some(name.split_once('/')?.0)).collect()
+    }
+
     /// Reads the list of the snapshot in `root`, and checks that its files are there with the right sizes, and the
     /// checksums of small ones.
     ///
@@ -131,6 +179,14 @@ impl Manifest {
         if manifest.format != FORMAT {
             return Err(damaged(&path, format!("its format is {}: this version reads {FORMAT}", manifest.format)));
         }
+        if manifest.crc.is_some_and(|crc| crc != manifest.checksum()) {
+            return Err(damaged(&path, "its content has changed since the snapshot was taken".to_owned()));
+        }
+        if let Some(name) =
+            files(fs, root)?.into_iter().find(|name| is_read(name) && !manifest.files.contains_key(name))
+        {
+            return Err(damaged(&root.join(name), "the file was added since the snapshot was taken".to_owned()));
+        }
         for (name, info) in &manifest.files {
             let path = root.join(name);
             let Some(stat) = fs.stat(&path).map_err(CopyError::file(&path))? else {
@@ -143,21 +199,6 @@ impl Manifest {
                 && checksum(fs, &path)? != crc
             {
                 return Err(damaged(&path, "its content has changed since the snapshot was taken".to_owned()));
-            }
-        }
-        Ok(manifest)
-    }
-
-    /// As [`Manifest::open`], and reads all records.
-    ///
-    /// # Errors
-    /// The first file that is missing or damaged, and where.
-    pub fn verify(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
-        let manifest = Manifest::open(fs, root)?;
-        for name in manifest.files.keys().filter(|name| name.ends_with(".log")) {
-            let path = root.join(name);
-            if let Some(damage) = damage_in(fs, &path).map_err(CopyError::file(&path))? {
-                return Err(damaged(&path, damage));
             }
         }
         Ok(manifest)
@@ -190,68 +231,94 @@ pub fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError> {
     fs.sync_dir(root).map_err(CopyError::file(root))
 }
 
-/// Returns the path at which a snapshot is written before it is complete, after cleaning up what an interrupted one has left.
+/// Returns the workspace in which a snapshot for `path` is written.
 ///
 /// # Errors
-/// File system errors.
-pub fn begin(fs: &dyn FileSystem, path: &Path) -> Result<PathBuf, CopyError> {
-    let exists = |path: &Path| fs.stat(path).map(|found| found.is_some()).map_err(CopyError::file(path));
-    let (part, old) = (with_suffix(path, PART), with_suffix(path, OLD));
-    if exists(&part)? {
-        fs.remove_dir_all(&part).map_err(CopyError::file(&part))?;
+/// There is something else than an older snapshot at `path`; file system errors.
+pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
+    let workspace = Workspace::beside(fs, path)?;
+    match archive::is_archive(path) {
+        true => archive::check_free(fs.as_ref(), path)?,
+        false => _ = check_free(fs.as_ref(), path)?,
     }
-    if exists(&old)? {
-        let mending = if exists(path)? { fs.remove_dir_all(&old) } else { fs.rename(&old, path) };
-        mending.map_err(CopyError::file(&old))?;
-    }
-    Ok(part)
+    Ok(workspace)
 }
 
-/// Gives a complete snapshot its name. It replaces an older snapshot, and nothing else.
-///
-/// # Errors
-/// File system errors; there is something else at `path`.
-pub(super) fn publish(fs: &dyn FileSystem, part: &Path, path: &Path) -> Result<(), CopyError> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let old = with_suffix(path, OLD);
-    let is_there = check_free(fs, path)?;
-    if is_there {
-        fs.rename(path, &old).map_err(CopyError::file(path))?;
+impl Assembled {
+    /// Makes a snapshot with the only broker `node` of the copy in a workspace, and gives it its name. `origin` is the id of
+    /// the cluster that it was taken of.
+    ///
+    /// # Errors
+    /// [`CopyError`]. An older snapshot then stays.
+    pub fn publish(
+        mut self,
+        (fs, workspace): (&SharedFs, Workspace),
+        (origin, is_masked): (&str, bool),
+        node: NodeId,
+        values: &Values,
+        now: Timestamp,
+    ) -> Result<Manifest, CopyError> {
+        // A broker can open the folder itself.
+        let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
+        let cluster_id = self.begin_life(fs, &lineage, values, now)?;
+        let target = Target { root: self.root.clone(), meta: identity(&cluster_id, node) };
+        self.finish(fs.as_ref(), &target, &target.voters(), Durability::Lazy, now)?;
+        let Assembled { replicas, notes, root, .. } = self;
+        let manifest =
+            Manifest { cluster_id: origin.to_owned(), taken: now, replicas, is_masked, notes, ..Manifest::default() };
+        let manifest = seal(fs.as_ref(), &root, manifest)?;
+        publish(&workspace).map(|()| manifest)
     }
-    let renamed = fs.rename(part, path);
-    if renamed.is_err() && is_there {
-        fs.rename(&old, path).map_err(CopyError::file(&old))?;
-    }
-    renamed.and_then(|()| fs.sync_dir(parent)).map_err(CopyError::file(path))?;
-    if is_there { fs.remove_dir_all(&old).map_err(CopyError::file(&old)) } else { Ok(()) }
 }
 
-/// Returns whether there is an older snapshot in the folder `path`, which may be replaced.
-///
-/// # Errors
-/// There is something else.
-pub fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
+/// Gives the complete snapshot in a workspace its name. It replaces an older snapshot, and nothing else.
+fn publish(workspace: &Workspace) -> Result<(), CopyError> {
+    let (fs, path) = (workspace.fs(), workspace.path());
+    if archive::is_archive(path) {
+        archive::pack(fs, &workspace.folder(), &workspace.file())?;
+        return workspace.move_out(&workspace.file());
+    }
+    if check_free(fs, path)? {
+        workspace.set_aside()?;
+    }
+    workspace.move_out(&workspace.folder())
+}
+
+/// Returns whether the folder `path` exists. It may be empty, or have an older snapshot and no other file.
+fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     if fs.stat(path).map_err(CopyError::file(path))?.is_none() {
         return Ok(false);
     }
-    let names = fs.list(path).map_err(CopyError::file(path))?;
-    if names.is_empty() || names.iter().any(|entry| entry.name == MANIFEST) {
-        return Ok(true);
+    let text = read_file(fs, &path.join(MANIFEST), MAX_LEN).map_err(CopyError::file(path))?;
+    let older = text.and_then(|text| serde_json::from_slice::<Manifest>(&text).ok());
+    let (files, folders) = older.as_ref().map(|older| (&older.files, older.folders())).unzip();
+    let is_listed = |name: &str| files.is_some_and(|files| name == MANIFEST || files.contains_key(name));
+    let mut others = Vec::new();
+    for entry in fs.list(path).map_err(CopyError::file(path))? {
+        if folders.as_ref().is_some_and(|folders| folders.contains(entry.name.as_str())) {
+            let inside = fs.list(&path.join(&entry.name)).map_err(CopyError::file(path))?;
+            others.extend(inside.into_iter().map(|file| format!("{}/{}", entry.name, file.name)));
+        } else {
+            others.push(entry.name);
+        }
     }
-    Err(damaged(
-        path,
-        "it is a folder with other files: a snapshot needs a new path, or that of an older snapshot".to_owned(),
-    ))
+    let Some(other) = others.into_iter().filter(|name| !is_listed(name)).min() else { return Ok(true) };
+    let text = format!(
+        "it is a folder with other files, such as {other}: a snapshot needs a new path, or that of an older snapshot"
+    );
+    Err(damaged(path, text))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::log::fs::memory::{Fault, MemoryFs};
 
     fn write(fs: &MemoryFs, root: &Path, cluster_id: &str) {
         fs.create_dir_all(root).unwrap();
-        seal(fs, root, cluster_id, BTreeMap::new(), 0).unwrap();
+        seal(fs, root, Manifest { cluster_id: cluster_id.to_owned(), ..Manifest::default() }).unwrap();
     }
 
     #[test]
@@ -259,14 +326,16 @@ mod tests {
         let path = Path::new("/backup");
         for step in 0.. {
             let fs = MemoryFs::new();
+            let shared: SharedFs = Arc::new(fs.clone());
             fs.create_dir_all(Path::new("/")).unwrap();
             write(&fs, path, "old");
-            let part = begin(&fs, path).unwrap();
-            write(&fs, &part, "new");
+            let workspace = begin(&shared, path).unwrap();
+            write(&fs, &workspace.folder(), "new");
             fs.fail_at(Some(Fault { at: fs.operations() + step, kind: io::ErrorKind::Other, stays: true, written: 0 }));
-            let is_complete = publish(&fs, &part, path).is_ok();
+            let is_complete = publish(&workspace).is_ok();
+            drop(workspace);
             fs.fail_at(None);
-            begin(&fs, path).unwrap();
+            begin(&shared, path).unwrap();
             let found = Manifest::open(&fs, path).unwrap().cluster_id;
             assert!(found == "new" || found == "old" && !is_complete, "{found} after step {step}");
             assert_eq!(fs.list(Path::new("/")).unwrap().len(), 1, "step {step}");

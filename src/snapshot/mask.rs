@@ -5,6 +5,8 @@
 //!                wherever it comes again, so that records still belong together; a number by 0
 //! by a function  it gets the topic and what a record contains, and returns what the copy contains
 //! ```
+//! All other bytes stay as they are, and so do the schemas in `_schemas`.
+//!
 //! The key of the pseudonyms is random and never stored, so they cannot be computed from a list of names. A name that no
 //! record has is an error, because a misspelt one would mask nothing.
 
@@ -15,6 +17,8 @@ use bytes::Bytes;
 use ring::hmac;
 use serde_json::Value;
 
+use super::json;
+use crate::arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use crate::record::{Batch, BatchError, Content};
 
 /// The maximum size of a decompressed batch.
@@ -63,6 +67,9 @@ impl Mask {
 
     /// Returns the batch with masked records.
     pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, String> {
+        if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
+            return Ok(Bytes::copy_from_slice(batch.as_bytes()));
+        }
         let replaced = batch.replacing(LIMIT, |content| match &mut self.0 {
             Kind::Function(function) => function(topic, content).map_err(Problem),
             Kind::Names(names) => names.replace(topic, content).map_err(Problem),
@@ -109,17 +116,23 @@ impl Names {
         let Some(seen) = self.topics.get_mut(topic) else { return Ok(content) };
         seen.records += 1;
         seen.values += usize::from(content.value.is_some());
-        let has_fields = self.names.iter().any(|name| name != KEY && !name.starts_with(HEADER));
-        let mut json = match content.value.as_deref().filter(|_| has_fields) {
-            Some(bytes) => serde_json::from_slice(bytes).map_err(|error| {
-                format!("the value is not JSON ({error}), so its fields cannot be masked: use a function")
-            })?,
-            None => Value::Null,
-        };
+        let names = self.names.iter().map(String::as_str).enumerate();
+        let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
+        let value = content.value.as_deref().filter(|_| !fields.is_empty());
         if seen.records <= LISTED {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.present.extend(headers);
-            add_names(&json, "", &mut seen.present);
+            add_names(
+                &value.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default(),
+                "",
+                &mut seen.present,
+            );
+        }
+        if let Some(value) = value {
+            let masked = json::replace(value, &fields, &|text| pseudonym(&self.secret, text), &mut seen.found);
+            content.value = Some(masked.map_err(|error| {
+                format!("the value is not JSON ({error}), so its fields cannot be masked: use a function")
+            })?);
         }
         for (index, name) in self.names.iter().enumerate() {
             let is_found = if name == KEY {
@@ -133,14 +146,11 @@ impl Names {
                 });
                 is_found
             } else {
-                mask_field(&self.secret, &mut json, name)
+                false
             };
             if is_found {
                 seen.found.insert(index);
             }
-        }
-        if has_fields {
-            content.value = content.value.map(|_| json.to_string().into_bytes());
         }
         Ok(content)
     }
@@ -190,39 +200,6 @@ struct Problem(String);
 impl From<BatchError> for Problem {
     fn from(error: BatchError) -> Problem {
         Problem(error.to_string())
-    }
-}
-
-/// Replaces a field, in each element of a list. Returns whether there is one.
-fn mask_field(secret: &hmac::Key, value: &mut Value, name: &str) -> bool {
-    match value {
-        Value::Array(items) => {
-            let mut is_found = false;
-            for item in items {
-                is_found |= mask_field(secret, item, name);
-            }
-            is_found
-        }
-        Value::Object(fields) => match (fields.get_mut(name), name.split_once('.')) {
-            (Some(field), _) => {
-                replace(secret, field);
-                true
-            }
-            (None, Some((first, rest))) => fields.get_mut(first).is_some_and(|field| mask_field(secret, field, rest)),
-            (None, None) => false,
-        },
-        _ => false,
-    }
-}
-
-fn replace(secret: &hmac::Key, value: &mut Value) {
-    match value {
-        Value::String(text) => *text = pseudonym(secret, text.as_bytes()),
-        Value::Number(number) => *number = 0.into(),
-        Value::Bool(flag) => *flag = false,
-        Value::Array(items) => items.iter_mut().for_each(|item| replace(secret, item)),
-        Value::Object(fields) => fields.values_mut().for_each(|field| replace(secret, field)),
-        Value::Null => {}
     }
 }
 

@@ -9,25 +9,39 @@
 //! ```
 //! | file | what is in it |
 //! |---|---|
+//! | `life` | the rules for every copy: a new life of its origin |
 //! | `assemble` | makes a log dir of the partitions that the brokers have written, and gives brokers their replicas |
-//! | `folder`, `archive` | a snapshot as a folder, and in one file |
-//! | `restore` | data dirs of a snapshot, also as of a moment |
-//! | `fetched`, `access`, `mask` | a snapshot of any cluster through its protocol, without personal details |
+//! | `remote` | the remote segments of a copy |
+//! | `folder`, `archive`, `workspace` | a snapshot as a folder, and in one file; where it is written |
+//! | `verify` | checks the records of a snapshot |
+//! | `restore`, `as_of` | data dirs of a snapshot, also as of a moment |
+//! | `fetched`, `groups`, `access`, `mask` | a snapshot of any cluster through its protocol, without personal details |
 //! | `diff` | the differences between two clusters |
+//! | `json` | replaces or leaves out fields of JSON values, for masks and differences |
 
 mod access;
 mod archive;
+mod as_of;
 mod assemble;
 mod diff;
 mod fetched;
 mod folder;
+mod groups;
+mod json;
+mod life;
 mod mask;
+mod remote;
 mod restore;
+mod verify;
+mod workspace;
 
-pub use archive::{is_archive, publish, unpack};
-pub use assemble::{Assembled, CopyError, Parts, Target, Wanted, assemble, distribute, identity};
-pub use diff::{DiffError, Difference, SharedOffsets, diff, diff_table};
+pub use archive::{is_archive, unpack};
+pub use assemble::{Assembled, CopyError, CopySpec, Parts, Target, assemble, distribute, identity};
+pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
 pub use fetched::{FetchedError, fetch_snapshot};
-pub use folder::{Manifest, begin, check_free, seal, sync_all};
+pub use folder::{Manifest, Reference, begin, sync_all};
+pub use life::{Lineage, origin_in_store};
 pub use mask::{Mask, MaskFunction};
-pub use restore::{RestoreOptions, restore};
+pub use remote::check_references;
+pub use restore::{RestoreOptions, Restored, restore};
+pub use workspace::Workspace;

@@ -1,4 +1,4 @@
-//! Makes data dirs of a snapshot, which a cluster then opens like its own.
+//! Makes data dirs of a snapshot, which a cluster then opens like its own. That cluster is a new life: see `life`.
 //!
 //! ```text
 //! one broker        the log dir itself
@@ -10,42 +10,47 @@
 
 use std::path::{Path, PathBuf};
 
+use super::archive;
 use super::assemble::{Assembled, CopyError, Target, distribute, identity};
-use super::folder::Manifest;
-use super::{archive, folder};
-use crate::broker::{AsOf, settle};
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::config::Values;
+use super::folder::{self, Manifest, partition_of};
+use super::life::Lineage;
+use super::workspace::Workspace;
+use crate::broker::is_tiered;
+use crate::common::ids::{NodeId, Timestamp};
+use crate::config::{Values, topic as key};
 use crate::controller::read_metadata;
-use crate::log::checkpoint;
-use crate::log::fs::{Durability, SharedFs, with_suffix};
-use crate::log::{Handles, Log, LogConfig, LogOptions, copy_log};
-use crate::record::{EndTxnMarker, batches};
-
-/// How many files stay open.
-const MAX_OPEN_FILES: usize = 64;
-/// How long before the moment the markers of a transaction may have been written that reaches over it.
-const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
-/// How much of a log is read at a time.
-const READ: usize = 4 << 20;
+use crate::log::fs::{Durability, FileSystem, SharedFs};
+use crate::log::{checkpoint, copy_log};
+use crate::metadata::ResourceType;
 
 /// The options of [`restore`].
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct RestoreOptions {
     /// The node ids of the new cluster.
     pub nodes: Vec<NodeId>,
     /// The moment that is restored; `None` for that of the snapshot.
     pub as_of: Option<Timestamp>,
-    /// Whether the new cluster replaces the old one and has its id, or is another one.
-    pub is_same_cluster: bool,
-    /// Whether all records are checked first, and the result is synced.
+    /// Whether the new cluster is known to have no tiered storage, so that its topics keep all records on the brokers.
+    pub lacks_store: bool,
+    /// Whether all records are checked first, and the result is synced. Otherwise the new cluster counts as a fork.
     pub durable: bool,
 }
 
-/// Makes the data dir `to` of the snapshot at `from`. Returns what the snapshot has.
+/// The result of [`restore`].
+#[derive(Debug, Clone)]
+pub struct Restored {
+    /// What the snapshot has.
+    pub manifest: Manifest,
+    /// The id of the new cluster.
+    pub cluster_id: String,
+    /// A sentence for each way in which the new cluster differs from what was requested.
+    pub notes: Vec<String>,
+}
+
+/// Makes the data dir `to` of the snapshot at `from`.
 ///
 /// # Errors
-/// The snapshot is damaged, with the file and the place; `to` is not empty; file system errors.
+/// The snapshot is damaged, with the file and the place; `to` is not empty; file system errors. `to` is then empty.
 pub fn restore(
     fs: &SharedFs,
     from: &Path,
@@ -53,31 +58,41 @@ pub fn restore(
     options: &RestoreOptions,
     values: &Values,
     now: Timestamp,
-) -> Result<Manifest, CopyError> {
+) -> Result<Restored, CopyError> {
     if fs.stat(to).map_err(CopyError::file(to))?.is_some() && !fs.list(to).map_err(CopyError::file(to))?.is_empty() {
         return Err(CopyError::NotEmpty(to.to_owned()));
     }
-    // An archive is unpacked beside the data dir, whose folders are then links to it.
-    let unpacked = archive::is_archive(from).then(|| with_suffix(to, ".unpacked"));
-    let done = (|| {
-        let root = match &unpacked {
-            Some(dir) => {
-                archive::unpack(fs.as_ref(), from, dir)?;
-                dir.as_path()
-            }
-            None => from,
-        };
-        let manifest = match options.durable {
-            true => Manifest::verify(fs.as_ref(), root)?,
-            false => Manifest::open(fs.as_ref(), root)?,
-        };
-        Restoring { fs, root, options, values, now }.write(&manifest, to)?;
-        Ok(manifest)
-    })();
-    if let Some(dir) = unpacked.filter(|dir| fs.stat(dir).is_ok_and(|found| found.is_some())) {
-        fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
+    // An archive is unpacked in the data dir, which may be a volume of its own. Its folders are then links.
+    let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
+    let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::folder);
+    if unpacked.is_some() {
+        archive::unpack(fs.as_ref(), from, &root)?;
     }
-    done
+    let manifest = match options.durable {
+        true => Manifest::verify(fs.as_ref(), &root)?,
+        false => Manifest::open(fs.as_ref(), &root)?,
+    };
+    let restored = Restoring { fs, root: &root, options, values, now }.write(manifest, to);
+    drop(unpacked);
+    match restored {
+        Ok(restored) if options.durable => folder::sync_all(fs.as_ref(), to).map(|()| restored),
+        Ok(restored) => Ok(restored),
+        Err(error) => {
+            // A broker would take what is there for a new data dir.
+            if let Err(error) = clear(fs.as_ref(), to) {
+                tracing::warn!(path = %to.display(), %error, "could not delete an incomplete data dir");
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Deletes everything in a folder.
+fn clear(fs: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
+    fs.list(dir)?.into_iter().try_for_each(|entry| match entry.is_dir {
+        true => fs.remove_dir_all(&dir.join(entry.name)),
+        false => fs.remove_file(&dir.join(entry.name)),
+    })
 }
 
 struct Restoring<'a> {
@@ -89,39 +104,25 @@ struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    fn write(&self, manifest: &Manifest, to: &Path) -> Result<(), CopyError> {
+    fn write(&self, manifest: Manifest, to: &Path) -> Result<Restored, CopyError> {
         let fs = self.fs.as_ref();
         let is_alone = self.options.nodes.len() == 1;
         let staged = if is_alone { to.to_owned() } else { to.join("copy") };
-        fs.create_dir_all(&staged).map_err(CopyError::file(&staged))?;
-        let mut partitions = Vec::new();
-        for entry in fs.list(self.root).map_err(CopyError::file(self.root))?.into_iter().filter(|entry| entry.is_dir) {
-            let Some((topic, index)) = entry.name.rsplit_once('-') else { continue };
-            let (Ok(index), false) = (index.parse(), topic == crate::metadata::topic_name::METADATA_TOPIC) else {
-                continue;
-            };
-            copy_log(fs, &self.root.join(&entry.name), &staged.join(&entry.name))?;
-            partitions.push(TopicPartition::new(topic, index));
+        let mut copy = self.copy(&manifest, &staged)?;
+        let references = manifest.references(fs, self.root)?;
+        copy.notes.extend(references.iter().map(|reference| format!("{reference}: the new cluster needs that store")));
+        if self.options.lacks_store {
+            end_tiering(fs, &mut copy)?;
         }
-        let read = |name| checkpoint::read(fs, self.root, name);
-        let (mut ends, starts) = (read(checkpoint::HIGH_WATERMARK)?, read(checkpoint::LOG_START)?);
-        let mut cleaned = read(checkpoint::CLEANER)?;
-        let image = read_metadata(fs, self.root)?.unwrap_or_default();
-        let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
-        let mut image = image.copy(|_| true, Some(&place), |_, _| None)?;
-        if let Some(moment) = self.options.as_of {
-            let as_of = self.cut_all(&staged, &partitions, moment)?;
-            let settled = settle(self.fs.clone(), &staged, &image, self.values, &partitions, Some(&as_of), self.now)?;
-            ends.extend(as_of.ends);
-            ends.extend(settled.ends);
-            // Compaction had come further than the moment.
-            cleaned.iter_mut().for_each(|(id, to)| *to = ends.get(id).map_or(*to, |end| *end.min(to)));
-            image.set_next_producer_id(settled.next_producer_id)?;
-        }
-        let copy = Assembled::of(image, staged.clone(), ends, starts, cleaned);
+        let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
+        let lineage = Lineage {
+            origin: Some(manifest.cluster_id.as_str()).filter(|_| !manifest.is_masked),
+            is_fork: !self.options.durable,
+            shares_segments: false,
+            as_of: as_of.as_ref(),
+        };
+        let cluster_id = copy.begin_life(self.fs, &lineage, self.values, self.now)?;
         let durability = if self.options.durable { Durability::Synced } else { Durability::Lazy };
-        let cluster_id =
-            if self.options.is_same_cluster { manifest.cluster_id.clone() } else { Uuid::random().to_string() };
         let target = |id: &NodeId| {
             let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };
             Target { root, meta: identity(&cluster_id, *id) }
@@ -134,7 +135,27 @@ impl Restoring<'_> {
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
         }
-        if self.options.durable { folder::sync_all(fs, to) } else { Ok(()) }
+        Ok(Restored { manifest, cluster_id, notes: copy.notes })
+    }
+
+    /// Copies the logs of the snapshot to `staged`.
+    fn copy(&self, manifest: &Manifest, staged: &Path) -> Result<Assembled, CopyError> {
+        let fs = self.fs.as_ref();
+        fs.create_dir_all(staged).map_err(CopyError::file(staged))?;
+        let image = read_metadata(fs, self.root)?.unwrap_or_default();
+        let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
+        let mut copy = Assembled::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
+        for folder in manifest.folders() {
+            let Some(partition) = partition_of(folder) else { continue };
+            copy_log(fs, &self.root.join(folder), &staged.join(folder))?;
+            // Snapshots of earlier releases may have open transactions, and counters that the metadata lacks.
+            copy.unchecked.push(partition);
+        }
+        let read = |name| checkpoint::read(fs, self.root, name);
+        (copy.ends, copy.starts) = (read(checkpoint::HIGH_WATERMARK)?, read(checkpoint::LOG_START)?);
+        copy.cleaned = read(checkpoint::CLEANER)?;
+        copy.notes.clone_from(&manifest.notes);
+        Ok(copy)
     }
 
     /// Returns the replicas of a partition: as they were if these nodes exist, or spread over the nodes.
@@ -150,53 +171,17 @@ impl Restoring<'_> {
             }
         }
     }
+}
 
-    fn open(&self, dir: &Path, partition: &TopicPartition) -> Result<Log, CopyError> {
-        let options = LogOptions {
-            partition: partition.clone(),
-            dir: dir.join(partition.to_string()),
-            config: LogConfig { max_message_bytes: i32::MAX as usize, ..LogConfig::default() },
-            handles: Handles::new(self.fs.clone(), MAX_OPEN_FILES),
-            recovery_point: 0,
-            log_start_offset: 0,
-            cleaned_to: 0,
-            clean: true,
-            now: self.now,
-        };
-        Ok(Log::open(options)?.0)
+/// Deletes `remote.storage.enable` of the topics whose records are all in the copy.
+fn end_tiering(fs: &dyn FileSystem, copy: &mut Assembled) -> Result<(), CopyError> {
+    let remote = copy.remote_ranges(fs)?;
+    let tiered = copy.image.topics().map(|topic| topic.name.clone()).filter(|topic| is_tiered(&copy.image, topic));
+    for topic in tiered.filter(|topic| remote.keys().all(|id| id.topic != *topic)).collect::<Vec<_>>() {
+        copy.image.set_config((ResourceType::Topic, &topic), key::REMOTE_STORAGE_ENABLE.name(), None)?;
+        copy.notes.push(format!(
+            "topic {topic} keeps all records on the brokers, because this cluster has no tiered storage"
+        ));
     }
-
-    /// Cuts the partitions at a moment. Returns what the copy needs to know of it.
-    fn cut_all(&self, dir: &Path, partitions: &[TopicPartition], moment: Timestamp) -> Result<AsOf, CopyError> {
-        let mut as_of = AsOf::default();
-        for partition in partitions.iter().filter(|partition| AsOf::cuts(&partition.topic)) {
-            let fail = |error: &dyn std::fmt::Display| {
-                CopyError::file(&dir.join(partition.to_string()))(std::io::Error::other(error.to_string()))
-            };
-            let mut log = self.open(dir, partition)?;
-            let reader = log.reader();
-            if let Some(end) = reader.end_at(moment).map_err(|error| fail(&error))? {
-                as_of.add_later(partition, &reader, end)?;
-                log.cut_to(end, self.now).map_err(|error| fail(&error))?;
-            }
-            let since = reader.offset_for_timestamp(moment - LONGEST_TRANSACTION).map_err(|error| fail(&error))?;
-            let mut offset = since.map_or(log.log_end_offset(), |found| found.offset);
-            while offset < log.log_end_offset() {
-                let read = reader.read(offset, READ, Offset::MAX, true).map_err(|error| fail(&error))?;
-                for batch in batches(&read.records) {
-                    let batch = batch.map_err(|error| fail(&error))?;
-                    offset = batch.next_offset();
-                    if batch.is_control()
-                        && let Ok(Some(EndTxnMarker { committed: true, .. })) = EndTxnMarker::read(&batch)
-                    {
-                        let last = as_of.committed.entry(batch.producer_id()).or_default();
-                        *last = batch.max_timestamp().max(*last);
-                    }
-                }
-            }
-            log.close_unsynced(self.now)?;
-            as_of.ends.insert(partition.clone(), log.log_end_offset());
-        }
-        Ok(as_of)
-    }
+    Ok(())
 }

@@ -31,6 +31,12 @@ pub use read::read;
 /// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its old segments.
 pub const TABLES: &str = "tables";
 
+/// Returns the name of the folder in [`TABLES`] with the tables of a cluster. An id may be any text.
+pub fn tables_folder(cluster_id: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
+    cluster_id.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).collect()
+}
+
 /// An object store, and the folder in it that belongs to its user. Clones share the options, so that new keys reach all.
 #[derive(Debug, Clone)]
 pub struct Store {
@@ -163,6 +169,24 @@ impl Store {
     /// Returns whether the store is a folder, so that the system caches what is read.
     pub fn is_folder(&self) -> bool {
         self.url.starts_with("file://")
+    }
+
+    /// Removes the folder `path` as far as it has no files, and the empty folders above it. Other stores have no folders.
+    /// An empty folder does no harm, so errors are ignored.
+    pub async fn remove_empty_folders(&self, path: &Path) {
+        fn remove(folder: &FilePath) {
+            let inside = std::fs::read_dir(folder).into_iter().flatten().flatten();
+            inside
+                .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+                .for_each(|entry| remove(&entry.path()));
+            let _ = std::fs::remove_dir(folder);
+        }
+        let (Ok(Some(folder)), depth) = (self.file_of(path), path.parts().count()) else { return };
+        let removing = read::blocking(move || {
+            remove(&folder);
+            folder.ancestors().take(depth).skip(1).try_for_each(std::fs::remove_dir)
+        });
+        let _ = removing.await;
     }
 
     /// Returns the file of an object; `None` if the store is no folder.

@@ -13,6 +13,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 
+use super::lives::Numbered;
 use super::names::{self, PartitionName};
 use super::object::{Damaged, SegmentObject, Tail};
 use super::state::{RemoteSegment, RemoteState};
@@ -24,6 +25,10 @@ use crate::store::{self, Store, TABLES};
 const PART: usize = 16 << 20;
 /// How many bytes of unused buffers are kept: enough for the requests that one reader has in flight.
 const KEPT_BUFFERS: usize = 32 << 20;
+/// The longest name of a folder on a disk. A topic's folder with a longer name is two, of which the first ends in [`MORE`].
+const LONGEST_NAME: usize = 255;
+/// Neither a topic's name nor its id has this letter.
+pub(super) const MORE: char = '+';
 /// How many old state files are kept. A late leader then finds its number taken.
 const KEPT_STATES: u64 = 8;
 
@@ -104,12 +109,34 @@ impl Files {
     }
 
     fn path(&self, name: &str) -> Path {
-        name.split('/').fold(self.root(), |path, part| path.join(part))
+        name.split('/').fold(self.root(), |path, part| {
+            match part.split_at_checked(LONGEST_NAME - 1).filter(|_| part.len() > LONGEST_NAME && self.is_folder()) {
+                Some((first, rest)) => path.join(format!("{first}{MORE}")).join(rest),
+                None => path.join(part),
+            }
+        })
     }
 
     fn name(&self, path: &Path) -> String {
         let parts = path.parts().skip(self.root().parts().count());
-        parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
+        let mut name = String::new();
+        let mut is_split = true;
+        for part in parts {
+            name.push_str(if is_split { "" } else { "/" });
+            is_split = self.is_first_half(part.as_ref());
+            name.push_str(if is_split { part.as_ref().trim_end_matches(MORE) } else { part.as_ref() });
+        }
+        name
+    }
+
+    /// Returns whether a folder has only the first half of a long name.
+    fn is_first_half(&self, folder: &str) -> bool {
+        self.is_folder() && folder.len() == LONGEST_NAME && folder.ends_with(MORE)
+    }
+
+    /// Removes what is left of a folder without objects, if the store is on a disk.
+    pub(super) async fn remove_empty_folders(&self, folder: &str) {
+        self.store.remove_empty_folders(&self.path(folder)).await;
     }
 
     /// Returns the names of all objects in a folder, in order.
@@ -134,7 +161,16 @@ impl Files {
     async fn folders(&self, folder: Option<&str>) -> Result<Vec<String>, StoreError> {
         let path = folder.map_or_else(|| self.root(), |folder| self.path(folder));
         let found = self.objects().list_with_delimiter(Some(&path)).await?;
-        Ok(found.common_prefixes.iter().map(|path| self.name(path)).collect())
+        let mut names = Vec::new();
+        for path in found.common_prefixes {
+            if path.filename().is_some_and(|name| self.is_first_half(name)) {
+                let inside = self.objects().list_with_delimiter(Some(&path)).await?;
+                names.extend(inside.common_prefixes.iter().map(|path| self.name(path)));
+            } else {
+                names.push(self.name(&path));
+            }
+        }
+        Ok(names)
     }
 
     async fn state_numbers(&self, partition: &PartitionName) -> Result<Vec<u64>, StoreError> {
@@ -212,11 +248,7 @@ impl Files {
         object: &SegmentObject,
         pace: impl Fn(usize) -> F,
     ) -> Result<(), StoreError> {
-        let (mut parts, mut rest) = (Vec::new(), object.batches.clone());
-        while rest.len() > self.part {
-            parts.push(rest.split_to(self.part).into());
-        }
-        parts.push(PutPayload::from_iter([rest, object.tail.clone()]));
+        let parts = parts([object.batches.clone(), object.tail.clone()], self.part);
         Ok(self.store.upload(&self.path(&object.segment.object), parts, pace).await?)
     }
 
@@ -225,7 +257,14 @@ impl Files {
     /// # Errors
     /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
     pub async fn compare(&self, object: &SegmentObject) -> Result<(), StoreError> {
-        let segment = &object.segment;
+        self.check(&object.segment).await
+    }
+
+    /// Reads a segment, and compares it with the checksum in its footer.
+    ///
+    /// # Errors
+    /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
+    pub async fn check(&self, segment: &RemoteSegment) -> Result<(), StoreError> {
         let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
         let tail = self.tail(segment).await?;
         match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
@@ -281,25 +320,29 @@ impl Files {
         Ok(known.map(|(topic, id)| (topic.to_owned(), id)).collect())
     }
 
-    /// Returns the newest state of each partition of a topic.
+    /// Returns the partitions that have a folder in the topic of `any`.
+    pub(super) async fn partition_indexes(&self, any: &PartitionName) -> Result<Vec<i32>, StoreError> {
+        let folders = self.folders(Some(&any.topic_folder())).await?;
+        Ok(folders.iter().filter_map(|folder| folder.rsplit('/').next()?.parse().ok()).collect())
+    }
+
+    /// Returns the newest state of one partition in the topic of `any`; `None` if none has a state.
+    pub(super) async fn any_state(&self, any: &PartitionName) -> Result<Option<RemoteState>, StoreError> {
+        for partition in self.partition_indexes(any).await? {
+            if let Some((_, state)) = self.newest_state(&PartitionName { partition, ..any.clone() }).await? {
+                return Ok(Some(state));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the newest state of each partition in the topic of `any`.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn partitions(
-        &self,
-        cluster_id: &str,
-        topic: &str,
-        topic_id: Uuid,
-    ) -> Result<BTreeMap<i32, RemoteState>, StoreError> {
-        let name = |partition| PartitionName {
-            cluster_id: cluster_id.to_owned(),
-            topic: topic.to_owned(),
-            topic_id,
-            partition,
-        };
-        let folders = self.folders(Some(&name(0).topic_folder())).await?;
-        let index = |folder: &String| folder.rsplit('/').next()?.parse::<i32>().ok();
-        let names: Vec<PartitionName> = folders.iter().filter_map(index).map(name).collect();
+    pub async fn partitions(&self, any: &PartitionName) -> Result<BTreeMap<i32, Numbered>, StoreError> {
+        let indexes = self.partition_indexes(any).await?.into_iter();
+        let names: Vec<_> = indexes.map(|partition| PartitionName { partition, ..any.clone() }).collect();
         // A closure that borrows its argument would make the future useless for other threads.
         let mut reading = FuturesUnordered::new();
         for name in names {
@@ -308,8 +351,41 @@ impl Files {
         }
         let mut states = BTreeMap::new();
         while let Some((index, state)) = reading.next().await {
-            states.extend(state?.map(|(_, state)| (index, state)));
+            states.extend(state?.map(|state| (index, state)));
         }
         Ok(states)
+    }
+}
+
+/// Splits an object into parts of `size` bytes, and a last one that is not larger. Cloudflare's R2 requires that.
+fn parts(pieces: [Bytes; 2], size: usize) -> Vec<PutPayload> {
+    let (mut parts, mut part, mut free) = (Vec::new(), Vec::new(), size);
+    for mut piece in pieces {
+        while !piece.is_empty() {
+            if free == 0 {
+                parts.push(PutPayload::from_iter(std::mem::take(&mut part)));
+                free = size;
+            }
+            let taken = piece.split_to(free.min(piece.len()));
+            free -= taken.len();
+            part.push(taken);
+        }
+    }
+    parts.push(PutPayload::from_iter(part));
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_is_larger_than_the_first() {
+        for (batches, tail) in [(0, 3), (7, 3), (9, 3), (20, 3), (19, 25)] {
+            let whole: Bytes = (0..batches + tail).collect::<Vec<u8>>().into();
+            let parts = parts([whole.slice(..batches as usize), whole.slice(batches as usize..)], 10);
+            let parts: Vec<Bytes> = parts.into_iter().map(Bytes::from).collect();
+            assert_eq!(parts, whole.chunks(10).collect::<Vec<_>>());
+        }
     }
 }

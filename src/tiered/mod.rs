@@ -10,8 +10,9 @@
 //! | what the names mean | [`names`] |
 //! | how a segment is stored | [`object`] |
 //! | which segments belong to a partition | [`state`] |
-//! | what is copied and deleted next | [`keeper`], a state machine without I/O |
+//! | what is copied and deleted next | [`manager`], a state machine without I/O |
 //! | how the store is accessed | [`files`] |
+//! | how a fork or a restored topic shares objects | [`lives`] |
 //! | which topics a store has | [`topics`] |
 //! | how records are found in the store | [`remote_log`] |
 //! | how a topic is read as a table without a broker | [`scan`] |
@@ -24,7 +25,8 @@
 
 pub mod files;
 pub mod joined;
-pub mod keeper;
+pub mod lives;
+pub mod manager;
 pub mod names;
 pub mod object;
 pub mod remote_log;
@@ -35,7 +37,7 @@ mod tests;
 pub mod topics;
 
 pub use files::{Files, StoreError};
-pub use keeper::{Keeper, Local, Outcome, Task};
+pub use manager::{Local, Outcome, RemoteLogManager, Task};
 pub use names::PartitionName;
 pub use remote_log::{RemoteLog, SegmentReader};
 pub use state::{RemoteSegment, RemoteState};

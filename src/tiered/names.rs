@@ -7,7 +7,7 @@ use crate::common::ids::{LeaderEpoch, Offset, Uuid};
 /// A partition's folder in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionName {
-    /// The id of the cluster that copied the segments. Only this cluster deletes them.
+    /// The id of the cluster. Only this cluster writes into the folder.
     pub cluster_id: String,
     /// The topic.
     pub topic: String,
@@ -24,6 +24,13 @@ impl fmt::Display for PartitionName {
 }
 
 impl PartitionName {
+    /// Returns the name of a partition in a topic's folder; `None` if `folder` is not such a name.
+    pub fn in_folder(folder: &str, partition: i32) -> Option<PartitionName> {
+        let (cluster_id, folder) = folder.rsplit_once('/')?;
+        let (topic, topic_id) = topic_of(folder)?;
+        Some(PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
+    }
+
     /// Returns the topic's folder.
     pub fn topic_folder(&self) -> String {
         format!("{}/{}-{}", self.cluster_id, self.topic, self.topic_id)
@@ -49,6 +56,11 @@ impl PartitionName {
 pub fn topic_of(folder: &str) -> Option<(&str, Uuid)> {
     let (topic, id) = folder.split_at_checked(folder.len().checked_sub(23)?)?;
     Some((topic, id.strip_prefix('-')?.parse().ok()?)).filter(|(topic, _)| !topic.is_empty())
+}
+
+/// Returns whether an object is a state file.
+pub fn is_state(object: &str) -> bool {
+    object.rsplit('/').nth(1) == Some("state")
 }
 
 /// Returns the leader epoch in the name of a segment; `None` for other objects.

@@ -10,9 +10,10 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 
 use super::files::{Files, StoreError};
+use super::names::PartitionName;
 use super::object::{Damaged, Tail};
 use super::state::{RemoteSegment, RemoteState};
-use crate::common::ids::{Offset, Timestamp};
+use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::log::read::first_record;
 use crate::log::{AbortedTxn, LogStart, TimestampOffset};
 use crate::record::{LOG_OVERHEAD, batches};
@@ -186,21 +187,33 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// Returns how a log without records continues behind the segment that has the record before `offset`; `None` if the
-    /// store does not have that record.
+    /// Returns how the log `name` continues behind the segment that has the record before `offset`, if it has no records;
+    /// `None` if the store does not have that record. `leader_epoch` is set for a leader.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn start_behind(&self, offset: Offset) -> Result<Option<LogStart>, StoreError> {
+    pub async fn start_behind(
+        &self,
+        name: &PartitionName,
+        offset: Offset,
+        leader_epoch: Option<LeaderEpoch>,
+    ) -> Result<Option<LogStart>, StoreError> {
         let index = self.state.segments.partition_point(|segment| segment.end < offset);
         let Some(segment) = self.state.segments.get(index) else { return Ok(None) };
         let tail = self.reader.tail(segment).await?;
-        Ok(Some(LogStart {
+        let mut start = LogStart {
             log_start: self.state.log_start,
             offset: segment.end,
             epochs: tail.epochs.clone(),
             producers: tail.producers.to_vec(),
-        }))
+            markers: None,
+        };
+        let damaged = |error| Damaged(format!("{}: {error}", segment.object));
+        if !segment.object.starts_with(&format!("{name}/")) {
+            start.forget_producers().map_err(damaged)?;
+        }
+        start.markers = leader_epoch.map(|epoch| (epoch, tail.aborted.clone()));
+        Ok(Some(start))
     }
 }
 

@@ -11,6 +11,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
+use crate::config::tiered::Origin;
+use crate::config::topic as key;
+
+/// The leader epoch of the last state of a deleted topic. It fences every leader.
+const DELETED: LeaderEpoch = LeaderEpoch::MAX;
 
 /// A segment in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +50,21 @@ pub struct TopicInfo {
     pub configs: BTreeMap<String, String>,
 }
 
+/// The life of a partition that another life continues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestor {
+    /// Its topic's folder.
+    pub folder: String,
+    /// The number of its newest state file when the new life began; `None` if it had none.
+    pub state: Option<u64>,
+    /// Both lives have the same records before this offset; `None` for all that it had in the store.
+    pub end: Option<Offset>,
+    /// Whether the new life is beside it, and does not take its place.
+    pub is_fork: bool,
+    /// Whether the new life uses none of its segments.
+    pub is_complete: bool,
+}
+
 /// The state of a partition in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteState {
@@ -60,9 +80,42 @@ pub struct RemoteState {
     /// The topic.
     #[serde(default)]
     pub topic: TopicInfo,
+    /// When `topic` was changed last.
+    #[serde(default)]
+    pub configured_at: Timestamp,
+    /// Orders the topics of one name in one cluster: a later one has a higher number.
+    #[serde(default)]
+    pub generation: u32,
+    /// The life that this one continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Ancestor>,
 }
 
 impl RemoteState {
+    /// Returns the state of a partition for which no leader has written.
+    pub fn none() -> RemoteState {
+        RemoteState { leader_epoch: -1, ..RemoteState::default() }
+    }
+
+    /// Returns the life that this one continues. States of earlier releases have it only among the topic's configs.
+    pub fn ancestor(&self) -> Option<Ancestor> {
+        self.origin.clone().or_else(|| {
+            let origin = Origin::parse(self.topic.configs.get(key::REMOTE_LOG_RESTORE_FROM.name())?)?;
+            Some(Ancestor { folder: origin.folder, state: None, end: None, is_fork: false, is_complete: false })
+        })
+    }
+
+    /// Returns whether the topic was deleted.
+    pub fn is_deleted(&self) -> bool {
+        self.leader_epoch == DELETED
+    }
+
+    /// Makes it the last state of a deleted topic, which uses no object.
+    pub(super) fn mark_deleted(&mut self) {
+        self.leader_epoch = DELETED;
+        self.garbage.extend(self.segments.drain(..).map(|segment| segment.object));
+    }
+
     /// Returns the bytes of the file.
     pub fn encode(&self) -> Vec<u8> {
         // Numbers, texts and lists are always valid JSON.

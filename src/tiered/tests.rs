@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::keeper::{Keeper, Local, Outcome, Task};
+use super::manager::{Local, Outcome, RemoteLogManager, Task};
 use super::names::PartitionName;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
 use crate::common::ids::{LeaderEpoch, Offset, Uuid};
@@ -40,7 +40,7 @@ impl Store {
 }
 
 struct Broker {
-    keeper: Keeper,
+    manager: RemoteLogManager,
     log_start: Offset,
     /// The ends of its segments on disk, and the start of the first one.
     start: Offset,
@@ -62,8 +62,7 @@ impl World {
         let topic_id = Uuid([7; 16]);
         let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id, partition: 0 };
         // The second broker was the leader before any record was written, and still considers itself leader.
-        let broker =
-            |epoch| Broker { keeper: Keeper::new(name.clone(), epoch), log_start: 0, start: 0, ends: Vec::new() };
+        let broker = |epoch| Broker { manager: RemoteLogManager::new(epoch), log_start: 0, start: 0, ends: Vec::new() };
         let epochs = vec![EpochEntry { epoch: 1, start_offset: 0 }];
         let brokers = [1, 0].map(broker).into();
         World { name, store: Store::default(), brokers, leader: 0, epochs, end: 0, retention }
@@ -100,7 +99,7 @@ impl World {
     /// Carries out the next task of a broker: 0 does it, 1 fails before the effect, 2 loses the answer.
     fn step(&mut self, index: usize, fate: u8) -> bool {
         let local = self.local(index);
-        let Some(task) = self.brokers[index].keeper.next(&local, NOW) else { return false };
+        let Some(task) = self.brokers[index].manager.next(&local, NOW) else { return false };
         let outcome = match &task {
             _ if fate == 1 => Outcome::Failed(None),
             Task::Load => Outcome::Loaded(self.store.newest()),
@@ -115,7 +114,7 @@ impl World {
             }
             Task::Copy(from) => {
                 let segment = local.segments.iter().find(|segment| segment.end > *from).unwrap();
-                let epoch = self.brokers[index].keeper.epoch();
+                let epoch = self.brokers[index].manager.epoch();
                 let object = self.name.segment(*from, segment.end, epoch);
                 self.store.objects.insert(object.clone());
                 let bytes = (segment.end - from) as u64;
@@ -141,8 +140,8 @@ impl World {
         };
         let has_failed = matches!(outcome, Outcome::Failed(_));
         let broker = &mut self.brokers[index];
-        broker.keeper.done(&task, outcome);
-        if let (Some(copied), Some(state)) = (broker.keeper.copied_to(), broker.keeper.state()) {
+        broker.manager.done(&task, outcome);
+        if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
             broker.log_start = broker.log_start.max(state.log_start);
             // Its disk keeps nothing that is copied.
             let gone = broker.ends.iter().copied().filter(|end| *end <= copied.max(broker.log_start)).max();
@@ -156,7 +155,7 @@ impl World {
         let epoch = self.epoch() + 1;
         self.epochs.retain(|entry| entry.start_offset < self.end);
         self.epochs.push(EpochEntry { epoch, start_offset: self.end });
-        self.brokers[broker].keeper = Keeper::new(self.name.clone(), epoch);
+        self.brokers[broker].manager = RemoteLogManager::new(epoch);
     }
 
     fn check(&self) {
@@ -195,8 +194,8 @@ proptest! {
                 4 if fate == 0 => world.elect(broker),
                 // A restart within the same epoch.
                 5 if fate == 0 => {
-                    let epoch = world.brokers[broker].keeper.epoch();
-                    world.brokers[broker].keeper = Keeper::new(world.name.clone(), epoch);
+                    let epoch = world.brokers[broker].manager.epoch();
+                    world.brokers[broker].manager = RemoteLogManager::new(epoch);
                 }
                 // The other broker may still consider itself leader.
                 _ => _ = world.step(broker, fate),
@@ -207,12 +206,12 @@ proptest! {
         let leader = world.leader;
         world.elect(leader);
         for _ in 0..400 {
-            if !world.step(leader, 0) && world.brokers[leader].keeper.next(&world.local(leader), NOW).is_none() {
+            if !world.step(leader, 0) && world.brokers[leader].manager.next(&world.local(leader), NOW).is_none() {
                 break;
             }
         }
         world.check();
-        prop_assert_eq!(world.brokers[leader].keeper.next(&world.local(leader), NOW), None);
+        prop_assert_eq!(world.brokers[leader].manager.next(&world.local(leader), NOW), None);
         if let Some((_, state)) = world.store.newest().filter(|(_, state)| state.leader_epoch == world.epoch()) {
             let named: BTreeSet<String> = state.segments.into_iter().map(|segment| segment.object).collect();
             prop_assert_eq!(&world.store.objects, &named);
@@ -230,7 +229,7 @@ fn records_that_an_unclean_election_lost_leave_the_store() {
     // The new leader has only the first six records, and writes others after them.
     world.epochs.push(EpochEntry { epoch: 2, start_offset: 6 });
     world.brokers[1].ends = vec![9];
-    world.brokers[1].keeper = Keeper::new(world.name.clone(), 2);
+    world.brokers[1].manager = RemoteLogManager::new(2);
     while world.step(1, 0) {}
     let (_, state) = world.store.newest().unwrap();
     let ranges: Vec<_> = state.segments.iter().map(|segment| (segment.start, segment.end)).collect();
@@ -251,34 +250,24 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
     while world.step(0, 0) {}
     assert_eq!(world.store.objects.len(), 2);
     let local = Local { tiering: None, log_start: 8, ..world.local(0) };
-    let keeper = &mut world.brokers[0].keeper;
-    let Some(Task::Write { number, state }) = keeper.next(&local, NOW) else { panic!("it writes first") };
+    let manager = &mut world.brokers[0].manager;
+    let Some(Task::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
     let task = Task::Write { number, state: state.clone() };
-    keeper.done(&task, Outcome::Written);
-    assert_eq!(keeper.next(&local, NOW), Some(Task::Delete(state.garbage.clone())));
-    keeper.done(&Task::Delete(state.garbage), Outcome::Deleted);
-    assert_eq!(keeper.next(&local, NOW), None);
+    manager.done(&task, Outcome::Written);
+    assert_eq!(manager.next(&local, NOW), Some(Task::Delete(state.garbage.clone())));
+    manager.done(&Task::Delete(state.garbage), Outcome::Deleted);
+    assert_eq!(manager.next(&local, NOW), None);
 }
 
 #[test]
-fn a_cluster_deletes_only_its_own_objects() {
+fn a_changed_config_is_written_without_a_new_segment() {
     let mut world = World::new(None);
-    let segment = |object: &str, start| RemoteSegment {
-        object: object.to_owned(),
-        start,
-        end: start + 5,
-        bytes: 5,
-        tail: 1,
-        max_timestamp: 0,
-        aborted_from: None,
-        epochs: vec![(1, start)],
-    };
-    let segments = vec![segment("original/x/0/a", 0), segment("c/x/0/b", 5)];
-    world.store.states.insert(3, RemoteState { segments, ..RemoteState::default() });
-    let local = Local { retention_ms: Some(1), log_end: 10, last_stable: 10, ..world.local(0) };
-    let keeper = &mut world.brokers[0].keeper;
-    keeper.done(&Task::Load, Outcome::Loaded(world.store.newest()));
-    let Some(Task::Write { state, .. }) = keeper.next(&local, NOW) else { panic!("retention moves the log start") };
-    assert_eq!((state.log_start, state.garbage), (10, vec!["c/x/0/b".to_owned()]));
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    let topic = TopicInfo { configs: [("retention.ms".to_owned(), "-1".to_owned())].into(), ..TopicInfo::default() };
+    let local = Local { topic: topic.clone(), ..world.local(0) };
+    let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW) else { panic!("no write") };
+    assert_eq!((state.topic, state.configured_at), (topic, NOW));
 }

@@ -1,11 +1,22 @@
-//! The topics that a store has, of one cluster.
+//! The topics that a store has, and which life of each is the newest.
+//!
+//! | the store has | the topic is that of |
+//! |---|---|
+//! | several topics of one name in one cluster | the highest generation: the one that wrote its first state last |
+//! | a cluster and its forks | the cluster |
+//! | a cluster and one that was restored from it | the restored one, if the first has written nothing since |
+//! | anything else | the cluster whose id is given |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use super::files::{Files, StoreError};
-use super::names::PartitionName;
-use super::state::RemoteState;
+use super::files::{Files, MORE, StoreError};
+use super::lives::{Numbered, is_continued_by};
+use super::names::{PartitionName, topic_of};
+use super::state::{RemoteState, TopicInfo};
 use crate::common::ids::Uuid;
+use crate::log::fs::{Entry, FileSystem};
+use crate::log::meta_properties::MetaProperties;
 use crate::store::{self, Options, Store};
 
 /// Why the topics in a store cannot be found.
@@ -30,145 +41,199 @@ pub enum TopicsError {
     Cluster {
         /// The URL of the store.
         url: String,
-        /// The ids of the clusters.
+        /// The ids of the clusters, each with its origin.
         known: Vec<String>,
     },
+}
+
+/// Returns whether a folder is a store with remote segments, and not a data dir.
+pub fn is_store(fs: &dyn FileSystem, root: &Path) -> bool {
+    let folders = |dir: &Path| fs.list(dir).unwrap_or_default().into_iter().filter(|entry| entry.is_dir);
+    let is_topic = |name: &str| topic_of(name).is_some() || name.ends_with(MORE);
+    let has_topics = |cluster: Entry| folders(&root.join(cluster.name)).any(|entry| is_topic(&entry.name));
+    !MetaProperties::is_in(fs, root) && folders(root).any(has_topics)
 }
 
 /// A topic in a store.
 #[derive(Debug, Clone)]
 pub struct StoredTopic {
+    /// The id of its cluster.
+    pub cluster_id: String,
     /// Its id.
     pub topic_id: Uuid,
+    /// Its latest configs and numbers.
+    pub info: TopicInfo,
     /// The newest state of each partition.
     pub partitions: BTreeMap<i32, RemoteState>,
 }
 
-impl StoredTopic {
-    /// Returns the largest timestamp, by which the newest of several topics with the same name is found.
-    fn newest(&self) -> i64 {
-        let segments = self.partitions.values().flat_map(|state| &state.segments);
-        segments.map(|segment| segment.max_timestamp).max().unwrap_or(i64::MIN)
+/// A life of a topic with the newest state of each partition.
+struct Life {
+    name: PartitionName,
+    states: BTreeMap<i32, Numbered>,
+}
+
+impl Life {
+    fn each(&self) -> impl Iterator<Item = &RemoteState> {
+        self.states.values().map(|(_, state)| state)
+    }
+
+    /// Returns whether `later` continues this life, which has written nothing since.
+    fn is_continued_by(&self, later: &Life) -> bool {
+        let folder = self.name.topic_folder();
+        later.states.iter().all(|(index, (_, state))| {
+            is_continued_by(&folder, self.states.get(index).map(|(number, _)| *number), state)
+        })
     }
 }
 
-/// The topics of one cluster in a store.
+/// Returns the largest timestamp of a partition.
+fn newest_record(state: &RemoteState) -> Option<i64> {
+    state.segments.iter().map(|segment| segment.max_timestamp).max()
+}
+
+/// A cluster in a store.
+#[derive(Debug, Clone, Default)]
+struct StoredCluster {
+    topics: Vec<(String, Uuid)>,
+    /// The other clusters whose topics it continues.
+    origins: BTreeSet<String>,
+    is_fork: bool,
+}
+
+impl StoredCluster {
+    async fn read(files: &Files, cluster_id: &str) -> Result<StoredCluster, StoreError> {
+        let mut cluster = StoredCluster::default();
+        for (topic, topic_id) in files.topics(cluster_id).await? {
+            let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
+            // The folder of a deleted topic keeps the objects that other lives use.
+            let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
+            if let Some(ancestor) = state.ancestor()
+                && let Some(origin) = PartitionName::in_folder(&ancestor.folder, 0)
+                && origin.cluster_id != cluster_id
+            {
+                cluster.is_fork |= ancestor.is_fork;
+                cluster.origins.insert(origin.cluster_id);
+            }
+            // A fork of an earlier release has no record of its origin, but the same topic id.
+            let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
+            let mut owners = owners.filter_map(|folder| PartitionName::in_folder(folder, 0));
+            if state.ancestor().is_none()
+                && let Some(origin) = owners.find(|owner| owner.topic_id == topic_id && owner.cluster_id != cluster_id)
+            {
+                cluster.is_fork = true;
+                cluster.origins.insert(origin.cluster_id);
+            }
+            cluster.topics.push((name.topic, topic_id));
+        }
+        Ok(cluster)
+    }
+
+    /// Returns its id with its origin.
+    fn describe(&self, id: &str) -> String {
+        let origins = self.origins.iter().map(String::as_str).collect::<Vec<_>>().join(" and ");
+        match (origins.is_empty(), self.is_fork) {
+            (true, _) => id.to_owned(),
+            (false, true) => format!("{id} (a fork of {origins})"),
+            (false, false) => format!("{id} (restored from {origins})"),
+        }
+    }
+}
+
+/// The topics of one cluster in a store, or of a cluster and those that were restored from it.
 #[derive(Debug, Clone)]
 pub struct StoredTopics {
     /// The store.
     pub files: Files,
-    /// The cluster's id.
+    /// The cluster's id. Of several, it is the one from which none was restored.
     pub cluster_id: String,
     /// The ids of the topics, by name. A topic that was created again has several.
     pub topics: BTreeMap<String, Vec<Uuid>>,
+    clusters: BTreeMap<String, StoredCluster>,
 }
 
 impl StoredTopics {
-    /// Lists the topics of a cluster; `None` for the only one that the store has.
+    /// Lists the topics of a cluster; `None` for the only one that the store has, with its restored successors.
     ///
     /// # Errors
     /// [`TopicsError`].
     pub async fn list(url: &str, options: &Options, cluster_id: Option<&str>) -> Result<StoredTopics, TopicsError> {
         let files = Files::new(Store::open(url, options)?);
         let failed = |source| TopicsError::Read { url: url.to_owned(), source };
-        let known = files.clusters().await.map_err(failed)?;
-        let cluster_id = match (cluster_id, &known[..]) {
-            (_, []) => return Err(TopicsError::Empty(url.to_owned())),
-            (None, [only]) => only.clone(),
-            (Some(given), all) if all.iter().any(|known| known == given) => given.to_owned(),
-            _ => return Err(TopicsError::Cluster { url: url.to_owned(), known }),
-        };
-        let mut topics: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
-        for (topic, id) in files.topics(&cluster_id).await.map_err(failed)? {
-            topics.entry(topic).or_default().push(id);
+        let mut ids = files.clusters().await.map_err(failed)?;
+        if let Some(given) = cluster_id.filter(|given| ids.iter().any(|id| id == given)) {
+            ids = vec![given.to_owned()];
         }
-        Ok(StoredTopics { files, cluster_id, topics })
-    }
-
-    /// Reads the state of a topic; if several had this name, of the one with the newest records. Returns `None` if there is
-    /// none, or nothing of it was copied.
-    ///
-    /// # Errors
-    /// [`TopicsError::Read`].
-    pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, TopicsError> {
-        let mut found: Option<StoredTopic> = None;
-        for topic_id in self.topics.get(name).into_iter().flatten().copied() {
-            let partitions = self.files.partitions(&self.cluster_id, name, topic_id).await;
-            let partitions = partitions.map_err(|source| TopicsError::Read { url: self.files.url(), source })?;
-            let topic = StoredTopic { topic_id, partitions };
-            let is_newer = found.as_ref().is_none_or(|known| topic.newest() > known.newest());
-            if !topic.partitions.is_empty() && is_newer {
-                found = Some(topic);
+        let mut clusters = BTreeMap::new();
+        for id in ids {
+            let cluster = StoredCluster::read(&files, &id).await.map_err(failed)?;
+            if !cluster.topics.is_empty() {
+                clusters.insert(id, cluster);
             }
         }
-        Ok(found)
+        let known = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
+        if clusters.values().any(|cluster| !cluster.is_fork) {
+            clusters.retain(|_, cluster| !cluster.is_fork);
+        }
+        let is_first = |cluster: &&StoredCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
+        if clusters.values().filter(is_first).count() > 1
+            || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
+        {
+            return Err(TopicsError::Cluster { url: url.to_owned(), known });
+        }
+        let is_last = |id: &&String| !clusters.values().any(|cluster| cluster.origins.contains(*id));
+        let Some(cluster_id) = clusters.keys().max_by_key(is_last).cloned() else {
+            return Err(TopicsError::Empty(url.to_owned()));
+        };
+        let mut topics: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
+        for (topic, id) in clusters.values().flat_map(|cluster| &cluster.topics) {
+            topics.entry(topic.clone()).or_default().push(*id);
+        }
+        Ok(StoredTopics { files, cluster_id, topics, clusters })
     }
 
-    /// Lets another cluster read the segments: a fork of this one, whose topics have the same ids. It gets state files of its
-    /// own, and deletes only what it copies itself.
+    /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
     ///
     /// # Errors
-    /// [`TopicsError::Read`].
-    pub async fn share_with(&self, cluster_id: &str) -> Result<(), TopicsError> {
-        for (topic, ids) in &self.topics {
-            for topic_id in ids.iter().copied() {
-                let failed = |source| TopicsError::Read { url: self.files.url(), source };
-                let states = self.files.partitions(&self.cluster_id, topic, topic_id).await.map_err(failed)?;
-                for (partition, state) in states {
-                    let (cluster_id, topic) = (cluster_id.to_owned(), topic.clone());
-                    let name = PartitionName { cluster_id, topic, topic_id, partition };
-                    // The original deletes its garbage. The fork's log may end earlier than the copied segments, which
-                    // its leader finds out because the epoch is not its own.
-                    let state = RemoteState { garbage: Vec::new(), leader_epoch: -1, ..state };
-                    self.files.create_state(&name, 0, &state).await.map_err(failed)?;
+    /// [`TopicsError::Read`]; [`TopicsError::Cluster`] if the topic has gone on in several clusters.
+    pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, TopicsError> {
+        let failed = |source| TopicsError::Read { url: self.files.url(), source };
+        let mut lives = Vec::new();
+        for (cluster_id, cluster) in &self.clusters {
+            for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
+                let name = PartitionName { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
+                let life = Life { states: self.files.partitions(&name).await.map_err(failed)?, name };
+                if !life.states.is_empty() && !life.each().any(RemoteState::is_deleted) {
+                    lives.push(life);
                 }
             }
         }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tiered::RemoteSegment;
-
-    #[tokio::test]
-    async fn a_fork_has_the_segments_of_its_original() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().to_str().unwrap();
-        let files = Files::new(Store::open(url, &Options::default()).unwrap());
-        let topic_id = Uuid::random();
-        let name = PartitionName { cluster_id: "one".into(), topic: "flights".into(), topic_id, partition: 1 };
-        let segment = RemoteSegment {
-            object: "one/x".into(),
-            start: 0,
-            end: 5,
-            bytes: 1,
-            tail: 1,
-            max_timestamp: 7,
-            aborted_from: None,
-            epochs: vec![(0, 0)],
+        let is_continued = |life: &Life| lives.iter().any(|later| life.is_continued_by(later));
+        // States of earlier releases have no generation.
+        let rank = |life: &Life| {
+            let generation = life.each().map(|state| state.generation).max();
+            (generation, !is_continued(life), life.each().filter_map(newest_record).max())
         };
-        let state = RemoteState { segments: vec![segment], garbage: vec!["one/y".into()], ..RemoteState::default() };
-        for number in 1..20 {
-            assert!(files.create_state(&name, number, &state).await.unwrap());
-            assert!(!files.create_state(&name, number, &state).await.unwrap(), "it exists");
-        }
-        assert!(!files.create_state(&name, 3, &state).await.unwrap(), "later ones exist");
-        // Iceberg tables may be in the same store.
-        std::fs::create_dir_all(dir.path().join("tables/one")).unwrap();
-        std::fs::write(dir.path().join("tables/one/file"), "").unwrap();
-        let original = StoredTopics::list(url, &Options::default(), None).await.unwrap();
-        original.share_with("two").await.unwrap();
-        let error = StoredTopics::list(url, &Options::default(), None).await.unwrap_err().to_string();
-        assert!(error.contains("one, two"), "{error}");
-        let fork = StoredTopics::list(url, &Options::default(), Some("two")).await.unwrap();
-        let found = fork.topic("flights").await.unwrap().unwrap();
-        assert_eq!(found.topic_id, topic_id);
-        assert_eq!(
-            found.partitions,
-            BTreeMap::from([(1, RemoteState { garbage: Vec::new(), leader_epoch: -1, ..state })])
-        );
+        let newest_in = |cluster_id: &String| {
+            lives.iter().filter(|life| life.name.cluster_id == *cluster_id).max_by_key(|life| rank(life))
+        };
+        let newest: Vec<&Life> =
+            self.clusters.keys().filter_map(newest_in).filter(|life| !is_continued(life)).collect();
+        let life = match newest[..] {
+            [] => return Ok(None),
+            [only] => only,
+            _ => {
+                let has = |id: &String| newest.iter().any(|life| life.name.cluster_id == *id);
+                let known = self.clusters.iter().filter(|(id, _)| has(id)).map(|(id, cluster)| cluster.describe(id));
+                return Err(TopicsError::Cluster { url: self.files.url(), known: known.collect() });
+            }
+        };
+        let latest = life.each().max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
+        Ok(Some(StoredTopic {
+            cluster_id: life.name.cluster_id.clone(),
+            topic_id: life.name.topic_id,
+            info: latest.map(|state| state.topic.clone()).unwrap_or_default(),
+            partitions: self.files.with_inherited(&life.states).await.map_err(failed)?,
+        }))
     }
 }

@@ -4,35 +4,35 @@
 //! a transaction whose outcome was decided    each partition that lacks its marker gets it
 //! an open transaction                        is aborted
 //! the members of a group                     leave it; the committed offsets stay
+//! a position after the end of its partition  is set to that end
 //! ```
 //! The coordinators themselves do this, on the files of the copy, before a broker opens them. Their time-outs are due at
 //! once, their records go to the logs, and the calls to other brokers are answered here. So every reader of the copy finds
 //! whole transactions, with a broker or without.
 
-use std::collections::{BTreeMap, HashMap};
+mod positions;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use super::loading::{LOAD, LoadError, MAX_BATCH, replay_log};
 use super::shard::{self, BuildError, batch};
-use super::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
+use crate::common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 use crate::config::Values;
-use crate::coordinator::groups::offsets::CommittedOffset;
 use crate::coordinator::records::Record;
 use crate::coordinator::transactions::{Answer, Call, Marker};
-use crate::coordinator::{
-    Coordinator, GroupShard, Producer, TransactionEnd, TransactionShard, Transactional, partition_for,
-};
+use crate::coordinator::{Coordinator, GroupShard, Producer, TransactionEnd, TransactionShard, Transactional};
 use crate::log::checkpoint::Offsets;
 use crate::log::fs::SharedFs;
 use crate::log::{Admission, AppendError, Guard, Handles, Log, LogConfig, LogOptions, LogReader, Origin, StorageError};
-use crate::metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
-use crate::metadata::{Image, MetadataRecord};
-use crate::protocol::Str;
+use crate::metadata::Image;
 use crate::record::{Batch, BatchError, batches};
 use crate::replica::FetchError;
+
+pub use positions::{GroupPositions, write_positions};
 
 /// How many files stay open.
 const MAX_OPEN_FILES: usize = 64;
@@ -73,24 +73,28 @@ struct Settling<'a> {
     /// The logs that were opened.
     logs: BTreeMap<TopicPartition, Log>,
     next_producer_id: ProducerId,
+    notes: Vec<String>,
 }
 
 /// What is known of a copy whose logs were cut at a moment.
 #[derive(Debug, Default)]
 pub struct AsOf {
-    /// The ends of its logs, which no committed offset may exceed.
-    pub ends: Offsets,
-    /// The time of the last commit of each producer.
-    pub committed: BTreeMap<ProducerId, Timestamp>,
+    /// The first offset that was written at the moment or later, of each log that has one.
+    pub cuts: Offsets,
+    /// The time and the producer epoch of the last commit marker of each producer.
+    pub committed: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
+    /// The first later marker of each producer in each partition: whether it is a commit, and its producer epoch.
+    pub outcomes: BTreeMap<(TopicPartition, ProducerId), (bool, ProducerEpoch)>,
     /// The last offsets that groups have committed later, which a group without earlier ones gets. `None` if they belong to
     /// a transaction, whose records were removed too.
     pub later: BTreeMap<(String, TopicPartition), Option<Offset>>,
 }
 
 impl AsOf {
-    /// Returns whether the log of a topic is cut. That of share groups is not, because their earlier states are deleted.
-    pub fn cuts(topic: &str) -> bool {
-        !topic.starts_with("__") || [OFFSETS.name, TRANSACTIONS.name].contains(&topic)
+    /// Returns whether the log of a topic is truncated. That of share groups gets new records instead, because it may lack
+    /// their earlier states.
+    pub fn is_truncated(topic: &str) -> bool {
+        topic != SHARE_STATE.name
     }
 
     /// Adds the offsets that a log of the offsets topic has from `offset` on, before they are removed.
@@ -113,6 +117,9 @@ impl AsOf {
     fn read_later(&mut self, reader: &LogReader, mut offset: Offset) -> Result<(), LoadError> {
         while offset < reader.log_end_offset() {
             let records = reader.read(offset, LOAD, Offset::MAX, true).map_err(FetchError::from)?.records;
+            if records.is_empty() {
+                break;
+            }
             for batch in batches(&records) {
                 let batch = batch?;
                 offset = batch.next_offset();
@@ -133,64 +140,87 @@ impl AsOf {
     }
 }
 
+/// A copy whose logs were closed cleanly.
+#[derive(Debug, Clone, Copy)]
+pub struct Unsettled<'a> {
+    /// Its log dir.
+    pub root: &'a Path,
+    /// Its metadata.
+    pub image: &'a Image,
+    /// The ends of its logs.
+    pub ends: &'a Offsets,
+    /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
+    pub unchecked: &'a [TopicPartition],
+    /// Set if its logs were cut at a moment.
+    pub as_of: Option<&'a AsOf>,
+}
+
 /// What has changed in a settled copy.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Settled {
     /// The new ends of the logs that were opened.
     pub ends: Offsets,
+    /// Their latest leader epochs.
+    pub epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     /// The first producer id that was not assigned yet.
     pub next_producer_id: ProducerId,
+    /// A sentence for each group that is not as it was at the moment.
+    pub notes: Vec<String>,
 }
 
-/// Settles the copy in the log dir `root`, whose logs were closed cleanly. `open` are the partitions with an open
-/// transaction. `as_of` is set if its logs were cut at a moment.
+/// Settles a copy.
 ///
 /// # Errors
 /// The copy is then incomplete.
-pub fn settle(
-    fs: SharedFs,
-    root: &Path,
-    image: &Image,
-    values: &Values,
-    open: &[TopicPartition],
-    as_of: Option<&AsOf>,
-    now: Timestamp,
-) -> Result<Settled, SettleError> {
-    let mut settling = Settling {
-        handles: Handles::new(fs, MAX_OPEN_FILES),
-        root: root.to_owned(),
-        image,
-        now,
-        logs: BTreeMap::new(),
-        next_producer_id: image.next_producer_id(),
-    };
+pub fn settle(fs: SharedFs, copy: &Unsettled<'_>, values: &Values, now: Timestamp) -> Result<Settled, SettleError> {
+    let mut settling = Settling::new(fs, copy.root, copy.image, now);
     // A transaction may have committed offsets, so the groups come later.
     settling.settle_all::<TransactionShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
-    for partition in open {
-        settling.end_unknown(partition, as_of)?;
+    for partition in copy.unchecked {
+        settling.end_unknown(partition, copy.as_of)?;
     }
-    if let Some(as_of) = as_of {
-        settling.limit_offsets(values, as_of)?;
-    }
+    settling.limit_offsets(copy, values)?;
+    settling.limit_share_states(copy, values)?;
     // The coordinator of a share group repeats its calls when a broker loads it.
     settling.settle_all::<GroupShard>(&OFFSETS, values, |_, _| Ok(None))?;
-    let next_producer_id = settling.next_producer_id;
-    Ok(Settled { ends: settling.close()?, next_producer_id })
+    settling.close()
 }
 
 /// Answers a call of a coordinator, or leaves it unanswered.
 type Answering<C> =
     fn(&mut Settling<'_>, <C as Coordinator>::Call) -> Result<Option<<C as Coordinator>::Answer>, SettleError>;
 
-impl Settling<'_> {
-    /// Closes all logs, and returns their ends.
-    fn close(self) -> Result<Offsets, SettleError> {
-        let mut ends = Offsets::new();
+impl<'a> Settling<'a> {
+    fn new(fs: SharedFs, root: &Path, image: &'a Image, now: Timestamp) -> Settling<'a> {
+        Settling {
+            handles: Handles::new(fs, MAX_OPEN_FILES),
+            root: root.to_owned(),
+            image,
+            now,
+            logs: BTreeMap::new(),
+            next_producer_id: image.next_producer_id(),
+            notes: Vec::new(),
+        }
+    }
+
+    /// Closes all logs.
+    fn close(self) -> Result<Settled, SettleError> {
+        let mut settled = Settled { next_producer_id: self.next_producer_id, notes: self.notes, ..Settled::default() };
         for (partition, mut log) in self.logs {
             log.close_unsynced(self.now)?;
-            ends.insert(partition, log.log_end_offset());
+            if let Some((last, _)) = log.producers().describe().last() {
+                settled.next_producer_id = settled.next_producer_id.max(last.saturating_add(1));
+            }
+            settled.epochs.extend(log.leader_epochs().latest().map(|epoch| (partition.clone(), epoch)));
+            settled.ends.insert(partition, log.log_end_offset());
         }
-        Ok(ends)
+        Ok(settled)
+    }
+
+    /// Returns the leader epoch in which records are appended to a partition.
+    fn epoch(&self, partition: &TopicPartition) -> LeaderEpoch {
+        let known = self.image.partition(&partition.topic, partition.partition).map_or(0, |known| known.leader_epoch);
+        self.logs.get(partition).and_then(|log| log.leader_epochs().latest()).map_or(known, |latest| latest.max(known))
     }
 
     /// Returns the log of a partition, or `None` if the copy has none.
@@ -207,6 +237,7 @@ impl Settling<'_> {
                 config: LogConfig {
                     max_message_bytes: i32::MAX as usize,
                     compact: is_internal,
+                    producer_id_expiration_ms: i64::MAX,
                     ..LogConfig::default()
                 },
                 handles: self.handles.clone(),
@@ -262,7 +293,7 @@ impl Settling<'_> {
             while let Some(step) = steps.pop() {
                 for write in step.writes {
                     if !write.is_empty() {
-                        self.append::<C>(partition, epoch, &write.records, write.transactional)?;
+                        self.append::<C>(partition, &write.records, write.transactional)?;
                     }
                     steps.push(machine.on_written(write.id, Ok(()), now));
                 }
@@ -284,7 +315,6 @@ impl Settling<'_> {
     fn append<C: Coordinator>(
         &mut self,
         partition: &TopicPartition,
-        epoch: LeaderEpoch,
         records: &[C::Record],
         transactional: Option<Transactional>,
     ) -> Result<(), SettleError> {
@@ -292,7 +322,7 @@ impl Settling<'_> {
         debug_assert!(transactional.is_none(), "a copy has no clients");
         let fail = |problem: String| SettleError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: BuildError| fail(error.to_string()))?;
-        let now = self.now;
+        let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
         log.append(batch, epoch, Origin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
     }
@@ -320,15 +350,22 @@ impl Settling<'_> {
         let mut ends = Vec::new();
         for (id, entry) in log.producers().describe() {
             let Some(first) = entry.current_txn_first_offset else { continue };
-            // The last commit belongs to this transaction if it is newer than its first record.
             let begun = || {
                 let read = log.reader().read(first, 1, Offset::MAX, true).ok()?;
                 Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())
             };
-            let last = as_of.and_then(|as_of| as_of.committed.get(&id));
+            let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
+            let committed = match (outcome, as_of.and_then(|as_of| as_of.committed.get(&id))) {
+                // The last commit belongs to this transaction if its marker has a producer epoch of its own (KIP-890), or
+                // if it is newer than the first record.
+                (Some((true, epoch)), Some((at, last_epoch))) if epoch == last_epoch => {
+                    *epoch > entry.epoch || begun().is_some_and(|begun| *at > begun)
+                }
+                _ => false,
+            };
             ends.push(TransactionEnd {
                 producer: Producer { id, epoch: entry.epoch },
-                committed: last.is_some_and(|last| begun().is_some_and(|begun| *last > begun)),
+                committed,
                 coordinator_epoch: entry.coordinator_epoch.max(0),
                 version: 0,
             });
@@ -336,127 +373,21 @@ impl Settling<'_> {
         ends.into_iter().try_for_each(|end| self.mark(partition, end))
     }
 
-    /// Sets committed offsets that are after the end of their partition to this end. Groups that had committed none get
-    /// their later ones, with the same limit.
-    fn limit_offsets(&mut self, values: &Values, as_of: &AsOf) -> Result<(), SettleError> {
-        let count = self.image.topic(OFFSETS.name).map_or(0, |topic| topic.partitions.len());
-        let count = i32::try_from(count).unwrap_or(i32::MAX);
-        for index in 0..count {
-            let partition = TopicPartition::new(OFFSETS.name, index);
-            let Some(log) = self.log(&partition)? else { continue };
-            let (reader, end) = (log.reader(), log.log_end_offset());
-            let mut groups = GroupShard::configured(values);
-            let load =
-                |error: LoadError| SettleError::Load { partition: partition.clone(), problem: error.to_string() };
-            replay_log(&partition, &reader, end, &mut groups).map_err(load)?;
-            let end = |id: &TopicPartition| as_of.ends.get(id).copied().unwrap_or(0);
-            let known: BTreeMap<(String, TopicPartition), Offset> = groups
-                .progress()
-                .into_iter()
-                .flat_map(|group| {
-                    let id = group.group_id;
-                    group.offsets.into_iter().map(move |(partition, offset)| ((id.clone(), partition), offset))
-                })
-                .collect();
-            let after = known.iter().filter(|((_, id), offset)| **offset > end(id)).map(|(key, _)| (key, Offset::MAX));
-            let is_new = |key: &(String, TopicPartition)| {
-                !known.contains_key(key) && partition_for(&key.0, count) == index && as_of.ends.contains_key(&key.1)
-            };
-            let later = as_of.later.iter().filter(|(key, _)| is_new(key));
-            let later = later.filter_map(|(key, offset)| offset.map(|offset| (key, offset)));
-            let changed = after
-                .chain(later)
-                .map(|((group, id), offset)| offset_record(group, id.clone(), offset.min(end(id)), self.now));
-            let changed: Vec<Record> = changed.collect();
-            if !changed.is_empty() {
-                self.append::<GroupShard>(&partition, 0, &changed, None)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Writes the marker of a transaction to a partition, unless it has it.
     fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), SettleError> {
         let fail = |problem: String| SettleError::Append { partition: partition.clone(), problem };
-        let (now, image) = (self.now, self.image);
+        self.log(partition)?;
+        let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let producer = log.producers().get(end.producer.id);
         if producer.is_none_or(|producer| producer.current_txn_first_offset.is_none()) {
             return Ok(());
         }
-        let epoch = image.partition(&partition.topic, partition.partition).map_or(0, |known| known.leader_epoch);
+        // A cut at a moment keeps all records before a marker that is older than the moment.
+        let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
+        let now = newest.map_or(now, |newest| now.max(newest.timestamp));
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
         let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: end.version };
         log.append(batch, epoch, admission, now).map(drop).map_err(|error: AppendError| fail(error.to_string()))
     }
-}
-
-fn offset_record(group: &str, id: TopicPartition, offset: Offset, now: Timestamp) -> Record {
-    let value = CommittedOffset {
-        offset,
-        leader_epoch: -1,
-        metadata: String::new(),
-        commit_timestamp: now,
-        expire_timestamp: None,
-        topic_id: Uuid::ZERO,
-    };
-    Record::Offset { group_id: group.to_owned(), topic: id.topic, partition: id.partition, value: Some(value) }
-}
-
-/// Creates the topic of committed offsets in a copy that has none, and writes these offsets of groups to it. Returns the
-/// ends of its partitions.
-///
-/// # Errors
-/// The copy is then incomplete.
-pub fn write_offsets(
-    fs: &SharedFs,
-    root: &Path,
-    image: &mut Image,
-    node: NodeId,
-    committed: &BTreeMap<String, HashMap<TopicPartition, Offset>>,
-    now: Timestamp,
-) -> Result<Offsets, SettleError> {
-    let fail = |problem: String| SettleError::Append { partition: TopicPartition::new(OFFSETS.name, 0), problem };
-    let values = Values::broker(std::iter::empty::<(&str, &str)>()).map_err(|error| fail(error.to_string()))?.0;
-    let (topic_id, count) = (Uuid::random(), (OFFSETS.partitions)(&values));
-    let mut records = vec![MetadataRecord::Topic(TopicRecord { name: Str::from(OFFSETS.name), topic_id })];
-    records.extend((0..count).map(|index| {
-        MetadataRecord::Partition(PartitionRecord {
-            partition_id: index,
-            topic_id,
-            leader: node,
-            isr: vec![node],
-            replicas: vec![node],
-            directories: vec![Uuid::ZERO],
-            ..Default::default()
-        })
-    }));
-    records.extend((OFFSETS.configs)(&values).into_iter().map(|(name, value)| {
-        MetadataRecord::Config(ConfigRecord {
-            resource_type: 2,
-            resource_name: Str::from(OFFSETS.name),
-            name: Str::from(name),
-            value: Some(Str::from(value)),
-        })
-    }));
-    records.iter().try_for_each(|record| image.apply(record)).map_err(|error| fail(error.to_string()))?;
-    let mut settling = Settling {
-        handles: Handles::new(fs.clone(), MAX_OPEN_FILES),
-        root: root.to_owned(),
-        image,
-        now,
-        logs: BTreeMap::new(),
-        next_producer_id: 0,
-    };
-    for (group, offsets) in committed {
-        let partition = TopicPartition::new(OFFSETS.name, partition_for(group, count));
-        let dir = root.join(partition.to_string());
-        fs.create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
-        if let Some(log) = settling.log(&partition)? {
-            log.set_topic_id(topic_id)?;
-        }
-        let records = offsets.iter().map(|(id, offset)| offset_record(group, id.clone(), *offset, now));
-        settling.append::<GroupShard>(&partition, 0, &records.collect::<Vec<_>>(), None)?;
-    }
-    settling.close()
 }

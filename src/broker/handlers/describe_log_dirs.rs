@@ -5,9 +5,12 @@
 //!
 //! Rules
 //!   null topics return all partitions; those without any writes have 0 bytes
+//!   a leader adds tagged fields that Apache Kafka lacks: the size of its remote records, and the lag of its table
+
+use std::sync::Arc;
 
 use super::{Context, Outcome};
-use crate::broker::partitions::Partitions;
+use crate::broker::Broker;
 use crate::protocol::Str;
 use crate::protocol::messages::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
@@ -15,10 +18,13 @@ use crate::protocol::messages::describe_log_dirs::{
 };
 
 pub(super) async fn handle(
-    partitions: &Partitions,
+    broker: &Arc<Broker>,
     _context: &Context,
     request: DescribeLogDirsRequest,
 ) -> Outcome<DescribeLogDirsResponse> {
+    let partitions = &broker.partitions;
+    let deadline =
+        partitions.old_segments.as_ref().map(|old| partitions.node.socket_clock.monotonic() + old.fetch_wait());
     let requested: Vec<(String, Vec<i32>)> = match request.topics {
         None => partitions.metadata.read(|image| {
             image.topics().map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect())).collect()
@@ -31,10 +37,16 @@ pub(super) async fn handle(
         for index in indexes {
             // A partition that this broker lacks is skipped, as in Apache Kafka.
             if let Ok(found) = partitions.find(&name, index).await {
+                let remote_size = match partitions.old_segments.as_ref().zip(deadline).filter(|_| found.is_leader()) {
+                    Some((old_segments, deadline)) => old_segments.remote_size(&found, deadline).await.unwrap_or(-1),
+                    None => 0,
+                };
                 results.push(DescribeLogDirsPartition {
                     partition_index: index,
                     partition_size: found.size() as i64,
                     offset_lag: 0,
+                    remote_size,
+                    table_lag_ms: broker.tables.lag_ms(found.topic_id()).filter(|_| index == 0).unwrap_or(-1),
                     ..Default::default()
                 });
             }

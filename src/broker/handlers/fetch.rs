@@ -43,7 +43,7 @@ use crate::broker::fetching::long_poll::{self, Found, LongPoll};
 use crate::broker::fetching::throttling::Throttling;
 use crate::broker::metadata::{ClusterMetadata, TopicRef};
 use crate::broker::partitions::Partitions;
-use crate::broker::tiered::Wanted;
+use crate::broker::tiered::RemoteFetch;
 use crate::common::ids::{NodeId, Offset};
 use crate::common::metrics::traffic::Flow;
 use crate::log::AbortedTxn;
@@ -262,7 +262,7 @@ struct Read {
     news: bool,
     throttling: Throttling,
     /// The partitions whose records are in the object store, by index.
-    remote: Vec<(usize, Wanted)>,
+    remote: Vec<(usize, RemoteFetch)>,
 }
 
 impl Found for Read {
@@ -349,7 +349,7 @@ impl Pass<'_> {
             // Later partitions get what may be left.
             read.bytes += from.max_bytes;
             let (offset, max_bytes, read_committed) = (from.offset, from.max_bytes, from.read_committed);
-            read.remote.push((read.partitions.len(), Wanted { offset, max_bytes, read_committed }));
+            read.remote.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
         // Consumers with read_committed get a list, even if it is empty. Others get null, and the aborted records too.
         let aborted = fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted(&fetched.aborted));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::SharePartitions;
 use super::led::LedShare;
-use crate::broker::tiered::Wanted;
+use crate::broker::tiered::RemoteFetch;
 use crate::common::ids::{NodeId, Offset};
 use crate::config::{Values, share, topic as topic_key};
 use crate::coordinator::share::partition::DeadLetters;
@@ -152,7 +152,7 @@ impl SharePartitions {
                 Err(_) => Err(Obstacle::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
             };
         };
-        let wanted = Wanted { offset: first, max_bytes: FULL, read_committed: false };
+        let wanted = RemoteFetch { offset: first, max_bytes: FULL, read_committed: false };
         let found = old_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
         // There are none if the store is slow.
         Some(found.records).filter(|records| !records.is_empty()).ok_or(Obstacle::Failed(ErrorCode::REQUEST_TIMED_OUT))

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::SharePartitions;
 use crate::broker::coordinators::LoadedState;
-use crate::broker::tiered::{OldSegments, RemoteRecords, Wanted as RemoteWanted};
+use crate::broker::tiered::{OldSegments, RemoteFetch, RemoteRecords};
 use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::config::{Values, share};
 use crate::coordinator::ReplyToken;
@@ -199,7 +199,7 @@ impl LedShare {
             (state.machine.next_offset(), state.read_committed)
         };
         let Some(offset) = offset.filter(|offset| self.partition.is_remote(*offset)) else { return Ok(None) };
-        let found = old_segments.fetch(&self.partition, RemoteWanted { offset, max_bytes, read_committed }).await?;
+        let found = old_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
         Ok(Some(OldRecords { offset, found }))
     }
 

@@ -1,5 +1,5 @@
 //! A simulated partition whose old segments are copied to an object store, while the store and the brokers fail at every
-//! step. The log, the [`Keeper`] and the format in the store are the real ones.
+//! step. The log, the [`RemoteLogManager`] and the format in the store are the real ones.
 //!
 //! ```text
 //! leader ---- one request at a time ---------> object store: refuses, loses answers, hangs, is away for an hour
@@ -37,7 +37,7 @@ use crate::store::Store;
 use crate::store::faulty::{Fate, FaultyStore};
 use crate::tiered::object::SegmentObject;
 use crate::tiered::state::TopicInfo;
-use crate::tiered::{Files, Keeper, Outcome, PartitionName, RemoteLog, RemoteState, Task};
+use crate::tiered::{Files, Outcome, PartitionName, RemoteLog, RemoteLogManager, RemoteState, Task};
 
 const TOPIC: &str = "flights";
 /// A segment has about five records, and its upload several parts.
@@ -60,9 +60,9 @@ struct Simulation {
     choose: Box<dyn FnMut(usize) -> usize>,
     clock: Arc<ManualClock>,
     broker: Broker,
-    keeper: Keeper,
+    manager: RemoteLogManager,
     /// Brokers that were the leader, and do not know yet that they are not.
-    former: Vec<(Arc<Partition>, Keeper)>,
+    former: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
     files: Files,
     weather: Weather,
@@ -128,7 +128,7 @@ impl Simulation {
             choose: Box::new(choices(seed)),
             clock: ManualClock::new(NOW),
             broker: Broker::replicated(TOPIC, 0).with_config(config),
-            keeper: Keeper::new(name(), 0),
+            manager: RemoteLogManager::new(0),
             former: Vec::new(),
             store,
             files: Files::new(objects).in_parts_of(PART),
@@ -156,7 +156,7 @@ impl Simulation {
     /// Starts the leader in its next epoch.
     fn start(&mut self) {
         let partition = self.broker.start(&self.clock);
-        self.keeper = Keeper::new(name(), self.broker.epoch());
+        self.manager = RemoteLogManager::new(self.broker.epoch());
         let end = partition.log_end_offset();
         self.sent.retain(|offset, _| *offset < end);
         let ends = (partition.local_log_start_offset(), partition.log_end_offset());
@@ -168,9 +168,9 @@ impl Simulation {
         if self.one_of(2) == 0 {
             self.broker.kill();
         } else {
-            let keeper = std::mem::replace(&mut self.keeper, Keeper::new(name(), 0));
+            let manager = std::mem::replace(&mut self.manager, RemoteLogManager::new(0));
             if self.one_of(2) == 0 {
-                self.former.push((self.partition(), keeper));
+                self.former.push((self.partition(), manager));
             }
             self.broker.fail_over();
         }
@@ -214,10 +214,10 @@ impl Simulation {
     /// Carries out the next task of the leader. Returns whether there was one.
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
-        let local = examined(&partition, TopicInfo::default(), self.keeper.stored_end(), now).unwrap();
-        let Some(task) = self.keeper.next(&local, now) else { return false };
+        let local = examined(&partition, TopicInfo::default(), self.manager.stored_end(), now).unwrap();
+        let Some(task) = self.manager.next(&local, now) else { return false };
         self.choose_fates();
-        let done = carry_out(&self.files, &partition, self.keeper.epoch(), &task).now_or_never();
+        let done = carry_out(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
         self.story.push(format!("{task:?}: {done:?}"));
         let Some(outcome) = done else {
             // The broker ends while it waits.
@@ -231,22 +231,23 @@ impl Simulation {
                 self.broker.manager().unwrap().enforce_retention(now);
             }
         }
-        self.keeper.done(&task, outcome);
-        apply_to_log(&partition, &self.keeper);
+        self.manager.done(&task, outcome);
+        assert!(task != Task::Load || self.manager.check(&local), "{:#?}", self.story);
+        apply_to_log(&partition, &self.manager);
         true
     }
 
     /// Lets a broker that was replaced carry out one more task.
     fn work_late(&mut self) {
-        let Some((partition, mut keeper)) = self.former.pop() else { return };
-        let local = examined(&partition, TopicInfo::default(), keeper.stored_end(), self.clock.now()).unwrap();
-        let Some(task) = keeper.next(&local, self.clock.now()) else { return };
+        let Some((partition, mut manager)) = self.former.pop() else { return };
+        let local = examined(&partition, TopicInfo::default(), manager.stored_end(), self.clock.now()).unwrap();
+        let Some(task) = manager.next(&local, self.clock.now()) else { return };
         self.choose_fates();
-        let done = carry_out(&self.files, &partition, keeper.epoch(), &task).now_or_never();
-        self.story.push(format!("late, in epoch {}: {task:?}: {done:?}", keeper.epoch()));
+        let done = carry_out(&self.files, &partition, manager.epoch(), &task).now_or_never();
+        self.story.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
         if let Some(outcome) = done {
-            keeper.done(&task, outcome);
-            self.former.push((partition, keeper));
+            manager.done(&task, outcome);
+            self.former.push((partition, manager));
         }
     }
 

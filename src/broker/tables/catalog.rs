@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use super::committer::open_table;
-use super::folder::{Folder, Result, TableError, metadata_name};
+use super::folder::{Folder, Result, TableError, metadata_name, stored_name};
 use super::{BAD_FOLDER, BAD_TABLE, Tables, folder_name, options};
 use crate::broker::access::authorizer::Resource;
 use crate::common::ids::Uuid;
@@ -108,7 +108,7 @@ impl Tables {
         for (topic, id) in topics {
             for suffix in ["", BAD_TABLE] {
                 let name = format!("{topic}{suffix}");
-                if folders.contains(&folder_of(&name, id)) {
+                if folders.iter().any(|folder| folder == stored_name(store, &folder_of(&name, id))) {
                     names.push(name);
                 }
             }

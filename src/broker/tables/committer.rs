@@ -6,6 +6,8 @@
 //! **Crash:** the second table is committed first. If the broker ends before the first one is, the next broker reads the
 //! same records again, and leaves out those that the second table has by its own offsets.
 
+mod inherit;
+
 use std::collections::BTreeMap;
 
 use arrow_schema::DataType;
@@ -64,10 +66,14 @@ impl TopicTables {
     /// Returns the tables of a topic: `table`, and that in the folder `bad` for records that cannot be read.
     pub(super) async fn new(mut table: Table, bad: Option<Folder>, now: Timestamp) -> Result<TopicTables> {
         table.take_over(now).await?;
-        let bad = match bad {
+        table.follow_move(now).await?;
+        let mut bad = match bad {
             None => None,
             Some(folder) => Some((folder.clone(), Table::open_if_exists(folder).await?)),
         };
+        if let Some((_, Some(table))) = &mut bad {
+            table.follow_move(now).await?;
+        }
         Ok(TopicTables { table, bad, sent: BTreeMap::new() })
     }
 
@@ -100,6 +106,7 @@ impl TopicTables {
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<bool> {
+        self.rewind(&partitions, now).await?;
         let waiting = self.unread(partitions);
         if waiting.is_empty() {
             return Ok(false);
@@ -144,6 +151,32 @@ impl TopicTables {
         self.table.commit(Change::of(files, offsets, epochs), now).await?;
         self.table.tidy(shutdown, now).await?;
         Ok(is_full)
+    }
+
+    /// Commits lower offsets for the partitions that lost records and have no new ones yet. If the leader epoch has stayed the
+    /// same, the loss cannot be seen any more once the log has grown again.
+    async fn rewind(&mut self, partitions: &[Readable], now: Timestamp) -> Result<()> {
+        let lost = partitions.iter().filter_map(|partition| {
+            let from = partition.lost_from.filter(|from| *from >= partition.range.end)?;
+            Some((partition.range.partition, from))
+        });
+        let lost: BTreeMap<i32, Offset> = lost.collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(
+            table = self.table.folder().url(),
+            from = ?lost,
+            "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
+        );
+        let second = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
+        for table in second.into_iter().chain([&mut self.table]) {
+            let files = Files::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
+            let known = table.metadata.offsets();
+            let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
+            table.commit(Change::of(files, offsets.collect(), BTreeMap::new()), now).await?;
+        }
+        Ok(())
     }
 
     /// Sends the tables to the other catalog, unless it has them already.

@@ -7,7 +7,7 @@
 //!                                        metadata/<commit>-files.avro    a manifest
 //!                                        data/<commit>-<number>.parquet
 //! ```
-//! A copy of a cluster has the same topics with the same ids, and so tables of its own.
+//! A fork or a restored cluster has another cluster id, and so tables of its own.
 //!
 //! Only "create if absent" is needed of a store: the broker that creates the next `v<number>.metadata.json` has committed. A
 //! `<commit>` is the number of that file, and a random number, because several brokers may try at the same time.
@@ -19,7 +19,7 @@ use object_store::{ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
 
 use crate::iceberg::IcebergError;
 use crate::iceberg::metadata::TableMetadata;
-use crate::store::{Store, TABLES};
+use crate::store::{Store, TABLES, tables_folder};
 
 /// The size from which on an object is uploaded in parts, because a request may take 30 s in all.
 const PART: usize = 8 << 20;
@@ -71,16 +71,20 @@ pub(super) fn commit_prefix(version: u64) -> String {
     format!("{version:010}-")
 }
 
-/// Returns the name of the folder with the tables of a cluster. An id may be any text.
-fn cluster_folder(cluster_id: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
-    cluster_id.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).collect()
+/// Returns the name of an object in its table's folder, from its URL or from that name.
+pub(super) fn name_of(url: &str) -> &str {
+    url.rmatch_indices('/').nth(1).map_or(url, |(at, _)| &url[at + 1..])
+}
+
+/// Returns the name that a table's folder has in a store. On a disk it is at most 255 bytes, and keeps the topic's id.
+pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
+    name.get(name.len().saturating_sub(255)..).filter(|_| store.is_folder()).unwrap_or(name)
 }
 
 impl Folder {
     /// Returns the folder with this name among the tables of a cluster.
     pub(super) fn of(store: &Store, cluster_id: &str, name: &str) -> Folder {
-        let cluster = cluster_folder(cluster_id);
+        let (cluster, name) = (tables_folder(cluster_id), stored_name(store, name));
         Folder {
             store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
@@ -90,7 +94,7 @@ impl Folder {
 
     /// Returns the names of all folders among the tables of a cluster.
     pub(super) async fn names(store: &Store, cluster_id: &str) -> Result<Vec<String>> {
-        let folder = store.root.clone().join(TABLES).join(cluster_folder(cluster_id));
+        let folder = store.root.clone().join(TABLES).join(tables_folder(cluster_id));
         let found = store.objects().list_with_delimiter(Some(&folder)).await?;
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
@@ -142,15 +146,13 @@ impl Folder {
 
     /// Returns the content of an object; its name may be a URL.
     pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
-        let own = name.strip_prefix(&self.url).map_or(name, |rest| rest.trim_start_matches('/'));
-        Ok(self.store.objects().get(&self.path(own)).await?.bytes().await?)
+        Ok(self.store.objects().get(&self.path(name_of(name))).await?.bytes().await?)
     }
 
     /// Deletes objects. What cannot be deleted costs only space, so errors are logged.
     pub(super) async fn delete(&self, names: Vec<String>) {
         for name in names {
-            let own = name.strip_prefix(&self.url).map_or(name.as_str(), |rest| rest.trim_start_matches('/'));
-            match self.store.objects().delete(&self.path(own)).await {
+            match self.store.objects().delete(&self.path(name_of(&name))).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => tracing::warn!(table = self.url, name, %error, "could not delete a file of a table"),
             }

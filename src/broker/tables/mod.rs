@@ -202,6 +202,11 @@ impl Tables {
         self.running.lock().insert(id, (topic.to_owned(), now));
     }
 
+    /// Returns how far the table of a topic is behind, in milliseconds; `None` if this broker does not commit it.
+    pub(super) fn lag_ms(&self, id: Uuid) -> Option<i64> {
+        self.running.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
+    }
+
     /// Adds how far the tables are behind.
     pub(super) fn add_metrics(&self, samples: &mut Samples) {
         let now = self.node.clock.now();
@@ -263,7 +268,10 @@ impl Tables {
                 let bad =
                     (!led.drops_bad).then(|| Folder::of(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
                 let table = open_table(Folder::of(store, &self.node.cluster_id, &name), &led.mode, led.by, now).await?;
-                tables.insert(TopicTables::new(table, bad, now).await?)
+                let mut opened = TopicTables::new(table, bad, now).await?;
+                let origin = self.partitions.metadata.read(|image| image.origin_of(&led.name));
+                opened.inherit(store, origin, &self.node.shutdown, now).await?;
+                tables.insert(opened)
             }
         };
         let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached(), &stop).await?;

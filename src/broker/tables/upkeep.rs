@@ -7,7 +7,7 @@
 //! deleted may be left. They cost only space.
 
 use super::fill::FULL;
-use super::folder::{Result, TableError};
+use super::folder::{Result, TableError, name_of};
 use super::table::{Table, commit_name};
 use crate::common::ids::Timestamp;
 use crate::common::shutdown::Shutdown;
@@ -30,6 +30,43 @@ impl Table {
         self.folder().delete_commit(version).await
     }
 
+    /// Returns the data files in these manifests.
+    pub(super) async fn entries(&self, manifests: &[Manifest]) -> Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for manifest in manifests {
+            let found = read_manifest(&self.folder().get(&manifest.path).await?)?;
+            entries.extend(found.into_iter().filter(|entry| entry.status != Status::Deleted).map(|entry| Entry {
+                status: Status::Existing,
+                snapshot: entry.snapshot.or(Some(manifest.snapshot)),
+                sequence: entry.sequence.or(Some(manifest.sequence)),
+                file: entry.file,
+            }));
+        }
+        Ok(entries)
+    }
+
+    /// Commits the URLs that the files have now, if the store is a folder that was moved. Earlier snapshots keep the old ones.
+    ///
+    /// # Errors
+    /// The errors of [`Table::commit`].
+    pub(super) async fn follow_move(&mut self, now: Timestamp) -> Result<()> {
+        let url = self.folder().url().to_owned();
+        if self.metadata.location == url || !url.starts_with("file://") {
+            return Ok(());
+        }
+        let mut entries = self.entries(&self.manifests()).await?;
+        for entry in &mut entries {
+            entry.file.path = self.folder().url_of(name_of(&entry.file.path));
+        }
+        self.metadata.location = url;
+        match entries.is_empty() {
+            true => self.renew(now).await,
+            false => {
+                self.replace(Vec::new(), entries, Vec::new(), Vec::new(), &commit_name(self.next_version()), now).await
+            }
+        }
+    }
+
     /// Merges small files, if there are enough of them.
     ///
     /// # Errors
@@ -40,16 +77,7 @@ impl Table {
         if open.len() < ENOUGH {
             return Ok(());
         }
-        let mut entries = Vec::new();
-        for manifest in &open {
-            let found = read_manifest(&self.folder().get(&manifest.path).await?)?;
-            entries.extend(found.into_iter().filter(|entry| entry.status != Status::Deleted).map(|entry| Entry {
-                status: Status::Existing,
-                snapshot: entry.snapshot.or(Some(manifest.snapshot)),
-                sequence: entry.sequence.or(Some(manifest.sequence)),
-                file: entry.file,
-            }));
-        }
+        let mut entries = self.entries(&open).await?;
         let name = commit_name(self.next_version());
         let (mut added, mut removed) = (Vec::new(), Vec::new());
         for group in plan(entries.iter().map(|entry| &entry.file), FULL as i64) {

@@ -1,4 +1,4 @@
-//! Carries out the tasks of the keepers: copies closed segments to the store, and deletes old ones there.
+//! Carries out the tasks of the managers: copies closed segments to the store, and deletes old ones there.
 //!
 //! Every `remote.log.manager.task.interval.ms`, each partition that this broker leads is examined. A partition whose last
 //! task is not done yet is left out, so a slow store delays only the partitions that wait for it. The work is done within
@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Direction, OldSegments, key_of};
+use super::{Direction, OldSegments, is_tiered, key_of};
 use crate::broker::partitions::Partitions;
 use crate::common::clock::Turn;
-use crate::common::ids::{Offset, Timestamp};
+use crate::common::ids::{Offset, Timestamp, TopicPartition};
 use crate::config::{broker as key, topic as topic_key};
 use crate::log::{LogConfig, StorageError};
+use crate::metadata::image::TopicImage;
 use crate::metadata::{ResourceType, plan};
 use crate::replica::Partition;
 use crate::tiered::object::SegmentObject;
 use crate::tiered::state::TopicInfo;
-use crate::tiered::{Keeper, Local, Outcome, RemoteSegment, Task};
+use crate::tiered::{Local, Outcome, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, Task};
 
 /// Starts the periodic work, if there is a store.
 pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
@@ -49,7 +50,7 @@ pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
     });
 }
 
-/// Returns a partition as its keeper needs it. `stored_end` is the end of the records in the store. Blocks on disk I/O.
+/// Returns a partition as its manager needs it. `stored_end` is the end of the records in the store. Blocks on disk I/O.
 ///
 /// Closed segments are synced only when all synced ones are copied. Under a high load a sync takes long, and there is
 /// always a new segment, so a sync before each task would leave no time for copies.
@@ -85,9 +86,9 @@ pub(in crate::broker) fn examined(
     })
 }
 
-/// Applies to the log what its keeper knows to be in the store.
-pub(in crate::broker) fn apply_to_log(partition: &Partition, keeper: &Keeper) {
-    let (Some(state), Some(copied_to)) = (keeper.state(), keeper.copied_to()) else { return };
+/// Applies to the log what its manager knows to be in the store.
+pub(in crate::broker) fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
+    let (Some(state), Some(copied_to)) = (manager.state(), manager.copied_to()) else { return };
     partition.with_log(|log| log.set_copied_to(copied_to));
     // What is neither in the store nor on this disk was deleted. A killed leader may have forgotten that.
     let local_start = partition.local_log_start_offset();
@@ -102,7 +103,19 @@ pub(in crate::broker) fn apply_to_log(partition: &Partition, keeper: &Keeper) {
 
 impl OldSegments {
     /// Starts the work on all partitions that need it.
-    fn examine(self: &Arc<Self>, partitions: &Partitions) {
+    fn examine(self: &Arc<Self>, partitions: &Arc<Partitions>) {
+        for id in self.unopened(partitions) {
+            let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
+            self.node.shutdown.spawn(async move {
+                let work = async {
+                    // The reason of a failure is in the log, and the next round tries again.
+                    if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
+                        old.work_on(&partition, &turn).await;
+                    }
+                };
+                old.node.shutdown.unless_begun(work).await;
+            });
+        }
         for partition in partitions.replicas.all_open() {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
             let must_go = partition.is_leader() && self.is_to_be_deleted(&partition);
@@ -119,6 +132,22 @@ impl OldSegments {
         }
     }
 
+    /// Returns the tiered partitions that this broker leads and no client has used since the start, if they may have records.
+    fn unopened(&self, partitions: &Partitions) -> Vec<TopicPartition> {
+        let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
+            let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
+            let of_topic = |topic: &TopicImage| {
+                let has_origin = image.origin_of(&topic.name).is_some();
+                let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader == self.node.id);
+                led.map(|(index, _)| (TopicPartition::new(&*topic.name, index), has_origin)).collect::<Vec<_>>()
+            };
+            tiered.filter_map(|topic| image.topic(topic)).flat_map(of_topic).collect()
+        });
+        let replicas = &partitions.replicas;
+        let unopened = led.into_iter().filter(|(id, _)| replicas.get(&id.topic, id.partition).is_none());
+        unopened.filter(|(id, has_origin)| *has_origin || replicas.has(id)).map(|(id, _)| id).collect()
+    }
+
     /// Returns whether the topic is no longer tiered, and its objects must go.
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
         let (topic, key) = (&partition.id().topic, topic_key::REMOTE_LOG_DELETE_ON_DISABLE);
@@ -131,19 +160,19 @@ impl OldSegments {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
         }
-        let keeper = {
-            let mut keepers = self.keepers.lock();
-            let new = || Arc::new(tokio::sync::Mutex::new(self.new_keeper(partition)));
-            keepers.entry(key_of(partition)).or_insert_with(new).clone()
+        let manager = {
+            let mut managers = self.managers.lock();
+            let new = || Arc::new(tokio::sync::Mutex::new(RemoteLogManager::new(partition.leader_epoch())));
+            managers.entry(key_of(partition)).or_insert_with(new).clone()
         };
         // The last round is not done yet.
-        let Ok(mut keeper) = keeper.try_lock() else { return };
-        if keeper.epoch() != partition.leader_epoch() {
-            *keeper = self.new_keeper(partition);
+        let Ok(mut manager) = manager.try_lock() else { return };
+        if manager.epoch() != partition.leader_epoch() {
+            *manager = RemoteLogManager::new(partition.leader_epoch());
         }
-        while partition.is_leader() && keeper.epoch() == partition.leader_epoch() {
+        while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
-            let local = match self.local(partition, keeper.stored_end(), now).await {
+            let local = match self.local(partition, manager.stored_end(), now).await {
                 Some(Ok(local)) => local,
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
@@ -151,27 +180,30 @@ impl OldSegments {
                 }
                 None => return,
             };
-            let Some(task) = keeper.next(&local, now) else { return };
+            let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.carry_out(partition, &task, turn).await;
             let has_failed = matches!(outcome, Outcome::Failed(_));
-            keeper.done(&task, outcome);
-            self.apply(partition, &keeper, local.tiering.is_some());
+            manager.done(&task, outcome);
+            if task == Task::Load && !manager.check(&local) {
+                tracing::error!(
+                    partition = %partition.id(),
+                    "the object store has other records than this log, because the data dir is a copy whose original has gone \
+                     on: no segment is uploaded or deleted. Take a snapshot of this cluster, and restore it"
+                );
+            }
+            self.apply(partition, &manager, local.tiering.is_some());
             if has_failed {
                 return;
             }
         }
     }
 
-    fn new_keeper(&self, partition: &Partition) -> Keeper {
-        Keeper::new(self.states.name(partition.id(), partition.topic_id()), partition.leader_epoch())
-    }
-
     /// Applies what is now certain to the log, and to readers.
-    fn apply(&self, partition: &Partition, keeper: &Keeper, is_tiered: bool) {
-        let Some(state) = keeper.state() else { return };
+    fn apply(&self, partition: &Partition, manager: &RemoteLogManager, is_tiered: bool) {
+        let Some(state) = manager.state() else { return };
         self.states.set(partition, state.clone());
         if is_tiered {
-            apply_to_log(partition, keeper);
+            apply_to_log(partition, manager);
         }
     }
 
@@ -179,7 +211,7 @@ impl OldSegments {
     async fn learn_copied(&self, partition: &Arc<Partition>) {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
-        let enough = |state: &crate::tiered::RemoteState| state.end().is_some_and(|end| end >= needed);
+        let enough = |state: &RemoteState| state.end().is_some_and(|end| end >= needed);
         match self.states.get(partition, enough).await {
             Ok(state) => partition.with_log(|log| log.set_copied_to(state.end().unwrap_or(0))),
             Err(error) => {
@@ -188,7 +220,7 @@ impl OldSegments {
         }
     }
 
-    /// Returns the partition as its keeper needs it. `None` if the broker stops.
+    /// Returns the partition as its manager needs it. `None` if the broker stops.
     async fn local(
         &self,
         partition: &Arc<Partition>,
@@ -198,12 +230,17 @@ impl OldSegments {
         let topic = self.metadata.read(|image| {
             let topic = &partition.id().topic;
             let known = image.topic(topic);
+            let mut configs = image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default();
+            // Each state has its own part of the offsets in this value.
+            if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
+                configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());
+            }
             TopicInfo {
                 partitions: known.map_or(0, |known| i32::try_from(known.partitions.len()).unwrap_or(i32::MAX)),
                 replicas: known
                     .and_then(|known| known.partitions.first())
                     .map_or(1, |first| i32::try_from(first.replicas.len()).unwrap_or(1)),
-                configs: image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default(),
+                configs,
             }
         });
         let partition = partition.clone();
@@ -220,8 +257,8 @@ impl OldSegments {
         // The semaphore is never closed.
         let _permit = self.copies.acquire().await;
         match task {
-            Task::Load => match self.states.newest(&name).await {
-                Ok(found) => Outcome::Loaded(found),
+            Task::Load => match self.load(&name).await {
+                Ok(found) => Outcome::Loaded(Some(found)),
                 Err(error) => failed("read the state of a partition", &error),
             },
             Task::Write { number, state } => match self.files.create_state(&name, *number, state).await {
@@ -234,10 +271,10 @@ impl OldSegments {
                 Err(error) => failed("look for leftovers of a partition", &error),
             },
             Task::Delete(objects) => {
-                let deleted = self.files.delete(objects.clone()).await;
-                self.traffic.count(&name.to_string(), Direction::Delete, deleted.as_ref().map(|()| 0).map_err(drop));
+                let deleted = self.files.release(&name, objects).await;
+                self.traffic.count(&name.to_string(), Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
                 match deleted {
-                    Ok(()) => Outcome::Deleted,
+                    Ok(_) => Outcome::Deleted,
                     Err(error) => failed("delete old segments", &error),
                 }
             }
@@ -252,6 +289,14 @@ impl OldSegments {
                     Outcome::Failed(object)
                 }
             },
+        }
+    }
+
+    /// Returns the newest state of a partition, or the one from which its first state follows.
+    async fn load(&self, name: &PartitionName) -> Result<(u64, RemoteState), StoreError> {
+        match self.states.newest(name).await? {
+            Some(found) => Ok(found),
+            None => Ok((0, RemoteState { generation: self.files.next_generation(name).await?, ..RemoteState::none() })),
         }
     }
 

@@ -1,8 +1,9 @@
 //! Deletes the objects of deleted topics, and repeats it until it is done.
 //!
 //! Each broker saves the names of deleted topics in a file of its log dir before it removes their partitions, and removes a
-//! name when the topic's folder in the store is empty. All brokers do so, because any of them may be gone for good. Only
-//! topics are deleted that this cluster had: after a restart with empty disks, everything in the store stays.
+//! name when the topic's folder in the store has only objects that forks or restored topics use. All brokers do so,
+//! because any of them may be gone for good. Only topics are deleted that this cluster had: after a restart
+//! with empty disks, everything in the store stays.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -53,7 +54,7 @@ impl OldSegments {
         let cluster_id = self.node.cluster_id.to_string();
         let name = PartitionName { cluster_id, topic: topic.to_owned(), topic_id, partition: 0 };
         self.deleted.change(|folders| _ = folders.insert(name.topic_folder()));
-        self.keepers.lock().retain(|(id, _), _| *id != topic_id);
+        self.managers.lock().retain(|(id, _), _| *id != topic_id);
         self.states.remove(topic_id);
         self.starts.lock().remove(topic_id);
     }
@@ -62,12 +63,7 @@ impl OldSegments {
     pub(super) async fn delete_topics(&self) {
         let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
         for folder in folders {
-            let deleted = async {
-                let objects = self.files.list(&folder).await?;
-                let count = objects.len();
-                self.files.delete(objects).await.map(|()| count)
-            };
-            let deleted = deleted.await;
+            let deleted = self.files.delete_life(&folder).await;
             if !matches!(deleted, Ok(0)) {
                 self.traffic.count(&folder, Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }

@@ -2,7 +2,7 @@
 //!
 //! | to know | read |
 //! |---|---|
-//! | what is copied and deleted next | [`keeper`](crate::tiered::keeper), a state machine; `copying` carries its tasks out |
+//! | what is copied and deleted next | [`manager`](crate::tiered::manager), a state machine; `copying` carries its tasks out |
 //! | how a fetch gets records from the store | `reading`, through a `cache` |
 //! | which segments a partition has in the store | `states` |
 //! | how a log without records continues behind the store | `starting` |
@@ -33,12 +33,12 @@ use crate::log::fs::SharedFs;
 use crate::metadata::{Image, ResourceType};
 use crate::replica::Partition;
 use crate::store::Store;
-use crate::tiered::{Files, Keeper, RemoteState};
+use crate::tiered::{Files, RemoteLogManager, RemoteState};
 
 pub(super) use copying::start;
 #[cfg(test)]
 pub(super) use copying::{apply_to_log, examined};
-pub(super) use reading::{RemoteRecords, WAIT_WITH_OTHERS, Wanted};
+pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 pub(in crate::broker) use traffic::{Counts, Direction, Traffic};
 
 use cache::SegmentCache;
@@ -61,7 +61,7 @@ pub(super) struct OldSegments {
     traffic: Arc<Traffic>,
     states: Arc<States>,
     /// The partitions that this broker leads.
-    keepers: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<Keeper>>>>,
+    managers: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
     /// How the logs of leaders without records begin.
     starts: Mutex<Starts>,
     /// The topics that existed when this broker started.
@@ -72,16 +72,17 @@ pub(super) struct OldSegments {
     deleted: deleting::DeletedTopics,
 }
 
+/// Returns whether a topic has `remote.storage.enable`.
+pub fn is_tiered(image: &Image, topic: &str) -> bool {
+    image.topic_config(topic, topic_key::REMOTE_STORAGE_ENABLE.name()) == Some("true")
+}
+
 /// Checks that a broker without an object store has no tiered topics, whose old records it could not read.
 ///
 /// # Errors
 /// A sentence with such a topic.
 pub(super) fn check_topics(image: &Image) -> Result<(), String> {
-    let is_tiered = |topic: &&str| {
-        let configs = image.configs(ResourceType::Topic, topic);
-        configs.and_then(|configs| configs.get(topic_key::REMOTE_STORAGE_ENABLE.name())).is_some_and(|on| on == "true")
-    };
-    match image.configured(ResourceType::Topic).find(is_tiered) {
+    match image.configured(ResourceType::Topic).find(|topic| is_tiered(image, topic)) {
         None => Ok(()),
         Some(topic) => Err(format!(
             "topic {topic} has old records in an object store: set remote.log.storage.system.enable=true and object.store.url"
@@ -118,7 +119,7 @@ impl OldSegments {
             cache,
             traffic,
             states: States::new(node.clone(), metadata.clone(), files.clone()),
-            keepers: Mutex::default(),
+            managers: Mutex::default(),
             starts: Mutex::default(),
             topics_at_start: metadata.read(|image| image.topics().map(|topic| topic.id).collect()),
             copies: tokio::sync::Semaphore::new(count(values.get(key::REMOTE_LOG_MANAGER_COPIER_THREAD_POOL_SIZE))),

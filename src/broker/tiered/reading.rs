@@ -12,7 +12,7 @@ use crate::log::{AbortedTxn, TimestampOffset};
 use crate::protocol::ErrorCode;
 use crate::record::batches;
 use crate::replica::Partition;
-use crate::tiered::{RemoteLog, RemoteState, StoreError};
+use crate::tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 /// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
 /// folder. A read that takes longer goes on, and the next request gets its result.
@@ -29,7 +29,7 @@ pub(in crate::broker) struct RemoteRecords {
 
 /// What a fetch wants from one partition.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::broker) struct Wanted {
+pub(in crate::broker) struct RemoteFetch {
     /// The first offset.
     pub(in crate::broker) offset: Offset,
     /// The most bytes, except that one batch is always returned.
@@ -47,7 +47,7 @@ impl OldSegments {
     pub(in crate::broker) async fn fetch(
         &self,
         partition: &Partition,
-        wanted: Wanted,
+        wanted: RemoteFetch,
     ) -> Result<RemoteRecords, ErrorCode> {
         if self.traffic.free_at(Direction::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
@@ -72,11 +72,11 @@ impl OldSegments {
     }
 
     /// Returns how long a client's request waits for the store (`remote.fetch.max.wait.ms`).
-    pub(super) fn fetch_wait(&self) -> Duration {
+    pub(in crate::broker) fn fetch_wait(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS)).unwrap_or(0))
     }
 
-    async fn read(&self, partition: &Partition, wanted: Wanted) -> Result<Option<RemoteRecords>, StoreError> {
+    async fn read(&self, partition: &Partition, wanted: RemoteFetch) -> Result<Option<RemoteRecords>, StoreError> {
         let has = |state: &RemoteState| state.end().is_some_and(|end| end > wanted.offset);
         let state = self.states.get(partition, has).await?;
         match self.read_in(&state, partition, wanted).await {
@@ -93,9 +93,9 @@ impl OldSegments {
         &self,
         state: &Arc<RemoteState>,
         partition: &Partition,
-        wanted: Wanted,
+        wanted: RemoteFetch,
     ) -> Result<Option<RemoteRecords>, StoreError> {
-        let Wanted { offset, max_bytes, read_committed } = wanted;
+        let RemoteFetch { offset, max_bytes, read_committed } = wanted;
         if offset < state.log_start {
             return Ok(None);
         }
@@ -160,6 +160,29 @@ impl OldSegments {
         deadline: Duration,
     ) -> Result<Option<TimestampOffset>, ErrorCode> {
         self.for_list_offsets(partition, deadline, async |log| log.largest_timestamp().await).await
+    }
+
+    /// Returns the size of a leader's records that are only in the store, in bytes. A segment that is partly on the disk
+    /// counts by the share of its offsets.
+    ///
+    /// # Errors
+    /// As [`OldSegments::find_time`].
+    pub(in crate::broker) async fn remote_size(
+        &self,
+        partition: &Partition,
+        deadline: Duration,
+    ) -> Result<i64, ErrorCode> {
+        let (start, end) = (partition.log_start_offset(), partition.local_log_start_offset());
+        if start >= end {
+            return Ok(0);
+        }
+        let size = |segment: &RemoteSegment| {
+            let share = (segment.end.min(end) - segment.start) as f64 / (segment.end - segment.start) as f64;
+            (segment.bytes as f64 * share) as i64
+        };
+        let is_remote = |segment: &&RemoteSegment| segment.end > start && segment.start < end;
+        let sum = async |log: RemoteLog<'_>| Ok(log.state.segments.iter().filter(is_remote).map(size).sum());
+        self.for_list_offsets(partition, deadline, sum).await
     }
 
     /// Returns the offset after the last record in the store, and the epoch of that record; `None` if there is none.

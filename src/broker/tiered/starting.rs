@@ -77,7 +77,8 @@ impl OldSegments {
     ) -> Result<LogStart, String> {
         let has = |state: &RemoteState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, has).await.map_err(|error| error.to_string())?;
-        let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(offset).await;
+        let name = self.states.name(partition.id(), partition.topic_id());
+        let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(&name, offset, None).await;
         start.map_err(|error| error.to_string())?.ok_or_else(|| format!("the object store ends before offset {offset}"))
     }
 
@@ -116,7 +117,7 @@ impl OldSegments {
     fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> Loading<Option<LogStart>> {
         let (this, key) = (self.clone(), (name.topic_id, name.partition));
         loading::spawn(&self.node.shutdown, async move {
-            let start = this.read_start(&name).await;
+            let start = this.read_start(&name, epoch).await;
             let mut starts = this.starts.lock();
             starts.pending.remove(&(key, epoch));
             match &start {
@@ -131,9 +132,10 @@ impl OldSegments {
         })
     }
 
-    async fn read_start(&self, name: &PartitionName) -> Result<Option<LogStart>, StoreError> {
+    async fn read_start(&self, name: &PartitionName, epoch: LeaderEpoch) -> Result<Option<LogStart>, StoreError> {
         let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
-        let Some(end) = state.end() else { return Ok(None) };
-        RemoteLog { state: &state, reader: &self.cache }.start_behind(end).await
+        // If retention has deleted all segments, their offsets must not be assigned again.
+        let Some(end) = state.end() else { return Ok((state.log_start > 0).then(|| LogStart::empty(state.log_start))) };
+        RemoteLog { state: &state, reader: &self.cache }.start_behind(name, end, Some(epoch)).await
     }
 }

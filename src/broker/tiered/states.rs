@@ -13,8 +13,7 @@ use super::{Key, key_of};
 use crate::broker::metadata::ClusterMetadata;
 use crate::broker::node::Node;
 use crate::common::ids::{TopicPartition, Uuid};
-use crate::config::topic as topic_key;
-use crate::metadata::{Image, ResourceType};
+use crate::metadata::Image;
 use crate::replica::Partition;
 use crate::tiered::{Files, PartitionName, RemoteState, StoreError};
 
@@ -101,23 +100,14 @@ impl States {
         entry.loading.get_or_insert_with(|| loading::spawn(&self.node.shutdown, read)).clone()
     }
 
-    /// Reads the newest state file of a partition, and returns it with its number. A restored topic begins with the state
-    /// of the topic that it was restored from.
+    /// Reads the newest state file of a partition, and returns it with its number. A forked or restored topic that has none
+    /// gets its first one.
     pub(super) async fn newest(&self, name: &PartitionName) -> Result<Option<(u64, RemoteState)>, StoreError> {
         if let Some(found) = self.files.newest_state(name).await? {
             return Ok(Some(found));
         }
-        let Some(origin) = self.metadata.read(|image| restored_from(image, &name.topic)) else { return Ok(None) };
-        let found = self.files.newest_state(&PartitionName { partition: name.partition, ..origin }).await?;
-        Ok(found.map(|(_, state)| (0, state)))
+        let origin = |image: &Image| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
+        let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
+        self.files.adopt(name, &origin, false).await.map(Some)
     }
-}
-
-/// Returns the folder from which a topic was restored, with any partition.
-fn restored_from(image: &Image, topic: &str) -> Option<PartitionName> {
-    let configs = image.configs(ResourceType::Topic, topic)?;
-    let (origin, _) = crate::config::tiered::origin(configs.get(topic_key::REMOTE_LOG_RESTORE_FROM.name())?)?;
-    let (cluster_id, folder) = origin.split_once('/')?;
-    let (topic, topic_id) = crate::tiered::names::topic_of(folder)?;
-    Some(PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 })
 }

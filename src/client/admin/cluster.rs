@@ -57,6 +57,11 @@ pub struct LogDirReplica {
     pub offset_lag: i64,
     /// Whether it is being moved here.
     pub is_future: bool,
+    /// The size of the records that are only in the object store, in bytes; `None` if the store does not respond. Only
+    /// Strandline's leaders report it, and other replicas have 0.
+    pub remote_size: Option<i64>,
+    /// How far the topic's Iceberg table is behind in milliseconds, if this replica commits one.
+    pub table_lag_ms: Option<i64>,
 }
 
 impl Admin {
@@ -124,6 +129,8 @@ impl Admin {
                     size: replica.partition_size,
                     offset_lag: replica.offset_lag,
                     is_future: replica.is_future_key,
+                    remote_size: known(replica.remote_size),
+                    table_lag_ms: known(replica.table_lag_ms),
                 })
             });
             let described = LogDir {

@@ -1,6 +1,6 @@
 // The list of topics; and the partitions and configs of a topic.
 
-import { address, api, change, counted, every, fill, h, named, number, rate, report, size } from "./dom.js";
+import { address, api, change, counted, duration, every, fill, h, named, number, rate, report, size } from "./dom.js";
 import { ROWS, pager, table } from "./table.js";
 
 /** The last end offsets of each topic, from which rates are computed. */
@@ -65,7 +65,7 @@ export function showTopics(place, { parameters, signal }) {
       column("Replicas", (topic) => number(topic.replicas)),
       column("Records", (topic) => number(topic.records)),
       column("Written", (topic) => rate(topic.rate), "number", "Records per second, now"),
-      column(sort, (topic) => size(topic.size), "number", "Of one replica of each partition"),
+      column(sort, (topic) => size(topic.size), "number", "Of one replica of each partition, with remote records"),
       column("", problems, "wide"),
     ],
   });
@@ -128,6 +128,8 @@ export function heading(name, view, signal) {
         counted(topic.replicas, "replica"),
         counted(topic.records, "record"),
         size(topic.size),
+        topic.remote_size && `${size(topic.size - topic.remote_size)} local, ${size(topic.remote_size)} remote`,
+        topic.table && `Iceberg table ${topic.table.name}, ${duration(topic.table.lag_ms)} behind`,
         now === null ? null : `${rate(now)} written`,
       ];
       facts.replaceChildren(...parts.filter(Boolean).map((part) => h("span", null, part)), problems(topic) ?? "");

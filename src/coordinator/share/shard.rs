@@ -221,6 +221,11 @@ impl ShareShard {
         self.states.get(key)
     }
 
+    /// Returns the states of all share partitions.
+    pub fn states(&self) -> impl Iterator<Item = (&ShareKey, &StoredState)> {
+        self.states.iter()
+    }
+
     fn write(&mut self, step: &mut Step, records: Vec<Record>, after: After) {
         let id = WriteId(self.next_write);
         self.next_write += 1;

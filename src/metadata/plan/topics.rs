@@ -67,7 +67,7 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
     let values = Values::topic(&request.name, broker.clone(), &request.configs)?;
     // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM);
-    let first_epoch = origin.as_deref().and_then(tiered::origin).map_or(0, |(_, epoch)| epoch);
+    let first_epoch = origin.as_deref().and_then(tiered::Origin::parse).map_or(0, |origin| origin.epoch);
 
     let id = Uuid::random();
     let name = Str::from(request.name.as_str());

@@ -56,5 +56,9 @@ message! {
         offset_lag: i64,
         /// Whether it will replace the replica in another log dir.
         is_future_key: bool,
+        /// Only from Strandline's leaders: the size of the records that are only in the object store; -1 if unknown.
+        remote_size: i64 [2+] tag 10000 ignorable,
+        /// Only from Strandline's leader of partition 0: how far the topic's Iceberg table is behind; -1 if there is none.
+        table_lag_ms: i64 [2+] tag 10001 ignorable = -1,
     }
 }

@@ -3,46 +3,70 @@
 //! Both are read forwards side by side, in batches of Arrow columns. Equal stretches are skipped in steps as large as possible,
 //! so only records that differ are looked at one by one. Records that both clusters have in the same files are not read.
 
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{Array, RecordBatch};
 
-use super::{DiffError, Difference};
+use super::record::{OFFSET, Record};
+use super::{DiffError, DiffOptions, Difference};
 use crate::arrow::scan::ScanReader;
 use crate::arrow::source::PartitionRange;
 use crate::arrow::{Binary, FetchSource, Scan, ScanOptions, Shape};
 use crate::client::admin::Admin;
 use crate::common::ids::Offset;
 
-/// The places of two columns in [`Shape::default`].
-const OFFSET: usize = 1;
-const VALUE: usize = 4;
-
-/// Adds the records that differ to `found`, until it has `limit` differences. `shared` are the offsets whose records both
+/// Adds the records that differ to `found`, up to the limit. `shared` are the offsets whose records both
 /// clusters have in the same files.
 pub(super) fn compare(
     (here, there): (&Admin, &Admin),
     (topic, partition): (&str, i32),
     shared: &[Range<Offset>],
-    limit: usize,
+    options: &DiffOptions,
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
-    let (ours, theirs) = (scan(here, topic, partition)?, scan(there, topic, partition)?);
+    let (ours, theirs) = (scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?);
     for offsets in unshared(bounds(&ours), bounds(&theirs), shared) {
         let range = [PartitionRange { partition, start: offsets.start, end: offsets.end }];
-        compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, partition, limit, found)?;
+        compare_rows(Rows::of(&ours.within(&range))?, Rows::of(&theirs.within(&range))?, options, found)?;
     }
     Ok(())
 }
 
-/// Returns the committed records of a partition.
-fn scan(admin: &Admin, topic: &str, partition: i32) -> Result<Scan, DiffError> {
+/// Adds the records of a topic that differ to `found`, up to the limit. The records of each key are matched in their order.
+/// Those of the second cluster are kept in memory.
+pub(super) fn compare_by_key(
+    (here, there): (&Admin, &Admin),
+    topic: &str,
+    options: &DiffOptions,
+    found: &mut Vec<Difference>,
+) -> Result<(), DiffError> {
+    let (mut ours, mut theirs) = (Rows::of(&scan(here, topic, None)?)?, Rows::of(&scan(there, topic, None)?)?);
+    let mut by_key: HashMap<Option<Vec<u8>>, VecDeque<Record>> = HashMap::new();
+    while let Some(record) = theirs.next()? {
+        by_key.entry(record.key.clone()).or_default().push_back(record);
+    }
+    while found.len() < options.limit
+        && let Some(record) = ours.next()?
+    {
+        let other = by_key.get_mut(&record.key).and_then(VecDeque::pop_front);
+        found.extend(options.compare(Some(&record), other.as_ref()));
+    }
+    let mut left: Vec<Record> = by_key.into_values().flatten().collect();
+    left.sort_unstable_by_key(|record| (record.partition, record.offset));
+    let room = options.limit.saturating_sub(found.len());
+    found.extend(left.iter().take(room).filter_map(|record| options.compare(None, Some(record))));
+    Ok(())
+}
+
+/// Returns the committed records of a partition, or of all.
+fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<Scan, DiffError> {
     let source = FetchSource::new(admin.network().clone(), topic, admin.timeout());
     let shape = Shape { binary: Binary::Large, ..Shape::default() };
-    let options = ScanOptions { partitions: Some(vec![partition]), shape, ..ScanOptions::default() };
+    let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
     Ok(Scan::new(Arc::new(source), options)?)
 }
 
@@ -70,12 +94,12 @@ fn unshared(ours: Range<Offset>, theirs: Range<Offset>, shared: &[Range<Offset>]
 fn compare_rows(
     mut ours: Rows,
     mut theirs: Rows,
-    partition: i32,
-    limit: usize,
+    options: &DiffOptions,
     found: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
-    while found.len() < limit {
-        let mut step = ours.left().min(theirs.left());
+    while found.len() < options.limit {
+        // If anything is ignored, most records differ in it.
+        let mut step = if options.ignore.is_empty() { ours.left().min(theirs.left()) } else { 0 };
         while step > 0 && ours.slice(step) != theirs.slice(step) {
             step /= 2;
         }
@@ -88,23 +112,12 @@ fn compare_rows(
         // Compaction and transactions leave gaps, so one side may lack the offset.
         let (is_ours, is_theirs) = match (our, their) {
             (None, None) => return Ok(()),
-            (Some(our), Some(their)) => (our <= their, their <= our),
+            (Some(our), Some(their)) if !options.ignores("offset") => (our <= their, their <= our),
             (our, their) => (our.is_some(), their.is_some()),
         };
-        found.push(Difference {
-            what: "record",
-            partition: Some(partition),
-            offset: if is_ours { our } else { their },
-            here: ours.value().filter(|_| is_ours),
-            there: theirs.value().filter(|_| is_theirs),
-            ..Difference::default()
-        });
-        if is_ours {
-            ours.take(1)?;
-        }
-        if is_theirs {
-            theirs.take(1)?;
-        }
+        let our = if is_ours { ours.next()? } else { None };
+        let their = if is_theirs { theirs.next()? } else { None };
+        found.extend(options.compare(our.as_ref(), their.as_ref()));
     }
     Ok(())
 }
@@ -153,13 +166,10 @@ impl Rows {
         Some(self.batch.as_ref()?.column(OFFSET).as_primitive::<Int64Type>().value(self.at))
     }
 
-    /// Returns the text of the record's value.
-    fn value(&self) -> Option<String> {
-        let values = self.batch.as_ref()?.column(VALUE).as_binary::<i64>();
-        match values.is_null(self.at) {
-            true => Some("null".to_owned()),
-            false => Some(String::from_utf8_lossy(values.value(self.at)).into_owned()),
-        }
+    /// Returns the next record.
+    fn next(&mut self) -> Result<Option<Record>, DiffError> {
+        let Some(record) = self.batch.as_ref().map(|batch| Record::of(batch, self.at)) else { return Ok(None) };
+        self.take(1).map(|()| Some(record))
     }
 }
 

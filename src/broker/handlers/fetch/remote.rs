@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::{Fetch, aborted, refuse};
 use crate::broker::fetching::long_poll;
-use crate::broker::tiered::{RemoteRecords, WAIT_WITH_OTHERS, Wanted};
+use crate::broker::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 use crate::protocol::{ErrorCode, Records};
 
 /// The result for the partition with this index in the fetch.
@@ -19,7 +19,7 @@ pub(super) async fn read(fetch: &mut Fetch<'_>) {
     let (partitions, remote) = (fetch.pass.partitions, std::mem::take(&mut fetch.read.remote));
     // The pass counted each as if it filled its limit.
     fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
-    let read_one = |(index, wanted): (usize, Wanted)| {
+    let read_one = |(index, wanted): (usize, RemoteFetch)| {
         let partition = fetch.found[index].clone();
         let read = async move {
             // Other brokers of the cluster may have an object store although this one has none.

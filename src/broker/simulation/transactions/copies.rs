@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::programs::Outcome;
 use super::{DATA, Simulation};
 use crate::broker::simulation::cluster::image;
-use crate::broker::{BrokerCut, settle};
+use crate::broker::{BrokerCut, Unsettled, settle};
 use crate::common::ids::{Offset, TopicPartition};
 use crate::config::Values;
 use crate::log::fs::memory::MemoryFs;
@@ -23,11 +23,12 @@ impl Simulation {
         let managers: Option<Vec<_>> = self.cluster.brokers.iter().map(|broker| broker.manager()).collect();
         let Some(managers) = managers else { return };
         let copy: SharedFs = Arc::new(MemoryFs::new());
-        let (mut open, mut epochs) = (Vec::new(), BTreeMap::new());
+        let (mut open, mut epochs, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for (broker, cut) in self.cluster.brokers.iter().zip(BrokerCut::of_all(&managers)) {
             let disk = broker.disk();
             for partition in cut.write(disk.as_ref(), Path::new(COPY), None, None).unwrap() {
                 epochs.insert(partition.id(), partition.leader_epoch);
+                ends.insert(partition.id(), partition.log_end);
                 open.extend(partition.has_open_transaction.then(|| partition.id()));
                 carry(disk.as_ref(), copy.as_ref(), &Path::new(COPY).join(partition.id().to_string()));
             }
@@ -37,7 +38,8 @@ impl Simulation {
         let image = image(&self.cluster.brokers, 2).copy(|_| true, None, epoch).unwrap();
         let now = self.cluster.now();
         let values = Values::broker(std::iter::empty::<(&str, &str)>()).unwrap().0;
-        settle(copy.clone(), Path::new(COPY), &image, &values, &open, None, now).unwrap();
+        let unsettled = Unsettled { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
+        settle(copy.clone(), &unsettled, &values, now).unwrap();
         let seen = DATA.map(|broker| transactions(&copy, self.cluster.brokers[broker].id(), now));
         for (number, written) in self.written.iter().enumerate() {
             let seen = seen.each_ref().map(|seen| seen.iter().filter(|other| **other == number).count() as i32);

@@ -72,6 +72,22 @@ impl StoredState {
         self.updates = self.updates.saturating_add(1);
     }
 
+    /// Returns whether it has progress of the record at `end` or of a later one.
+    pub fn reaches_beyond(&self, end: Offset) -> bool {
+        self.start > end || self.states.batches().last().is_some_and(|batch| batch.last >= end)
+    }
+
+    /// Returns the record that replaces this state by what `other` has of the records before `end`.
+    pub fn replaced_by(&self, other: &StoredState, end: Offset, now: Timestamp) -> Snapshot {
+        let mut batches = other.states.batches();
+        batches.retain(|batch| batch.first < end);
+        batches.iter_mut().for_each(|batch| batch.last = batch.last.min(end - 1));
+        let done = batches.iter().filter(|batch| batch.value.state.is_done()).map(|batch| batch.last - batch.first + 1);
+        let done = if other.start < 0 { -1 } else { i32::try_from(done.sum::<i64>()).unwrap_or(i32::MAX) };
+        let update = Update { leader_epoch: self.leader_epoch, start: other.start.min(end), done, batches };
+        Snapshot { state_epoch: other.state_epoch, update, ..self.snapshot(now) }
+    }
+
     /// Returns a record with the whole state.
     pub(super) fn snapshot(&self, now: Timestamp) -> Snapshot {
         Snapshot {

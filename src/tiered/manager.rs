@@ -1,22 +1,23 @@
 //! Decides what is copied to the store and deleted there, for one partition and its leader. A state machine without I/O.
 //!
-//! [`Keeper::next`] returns the next [`Task`], and [`Keeper::done`] takes its [`Outcome`]. There is one task at a time:
+//! [`RemoteLogManager::next`] returns the next [`Task`], and [`RemoteLogManager::done`] takes its [`Outcome`].
+//! There is one task at a time:
 //!
 //! | task | when |
 //! |---|---|
 //! | load | the newest state file is not known: at first, and whenever a write was not confirmed |
-//! | write | the state changes: a segment was copied, the log start offset moved, another leader's records are not in this log |
+//! | write | the state changes: a segment was copied, the log start offset moved, another leader's records are not in this log, the topic's configs changed |
 //! | sweep | once per leader epoch, after the first write: find what earlier leaders left |
-//! | delete | a written state has objects that no reader needs |
+//! | delete | a written state has objects that this life of the topic does not need |
 //! | copy | a closed segment is stable and old enough |
 //!
 //! An object is deleted only after a state file without it was written, and this broker deletes a copied segment from its
-//! disk only after a state file with it was written ([`Keeper::copied_to`]).
+//! disk only after a state file with it was written ([`RemoteLogManager::copied_to`]).
 //!
 //! Crash: after any step, the next leader loads the newest state file and continues. An object that no state names is
 //! found by its sweep.
 
-use super::names::{self, PartitionName};
+use super::names;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
 use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::log::leader_epoch::EpochEntry;
@@ -59,7 +60,7 @@ pub enum Task {
     },
     /// List all objects of the partition.
     Sweep,
-    /// Delete objects.
+    /// Delete these objects, except those that another life of the topic uses.
     Delete(Vec<String>),
     /// Copy the closed segment with the records from this offset on.
     Copy(Offset),
@@ -74,7 +75,7 @@ pub enum Outcome {
     Written,
     /// The objects of the partition.
     Swept(Vec<String>),
-    /// The objects do not exist any more.
+    /// The objects do not exist any more, or another life of the topic uses them.
     Deleted,
     /// The segment is in the store, and was compared.
     Copied(RemoteSegment),
@@ -84,8 +85,7 @@ pub enum Outcome {
 
 /// The state of one partition for its leader.
 #[derive(Debug)]
-pub struct Keeper {
-    name: PartitionName,
+pub struct RemoteLogManager {
     epoch: LeaderEpoch,
     /// The newest state file with its number; `None` if it is not known.
     known: Option<(u64, RemoteState)>,
@@ -97,12 +97,22 @@ pub struct Keeper {
     has_swept: bool,
     /// Whether a later leader has written.
     is_fenced: bool,
+    /// Whether the store has other records than this log.
+    has_diverged: bool,
 }
 
-impl Keeper {
-    /// Creates the keeper for a leader epoch of this broker.
-    pub fn new(name: PartitionName, epoch: LeaderEpoch) -> Keeper {
-        Keeper { name, epoch, known: None, uploaded: None, left: Vec::new(), has_swept: false, is_fenced: false }
+impl RemoteLogManager {
+    /// Creates the manager for a leader epoch of this broker.
+    pub fn new(epoch: LeaderEpoch) -> RemoteLogManager {
+        RemoteLogManager {
+            epoch,
+            known: None,
+            uploaded: None,
+            left: Vec::new(),
+            has_swept: false,
+            is_fenced: false,
+            has_diverged: false,
+        }
     }
 
     /// The leader epoch.
@@ -123,13 +133,28 @@ impl Keeper {
     /// Returns the offset up to which the records of this log are in the store; `None` if it is not known.
     pub fn copied_to(&self) -> Option<Offset> {
         // A state of an earlier leader may have records that this log lacks.
-        let state = self.state().filter(|state| state.leader_epoch == self.epoch)?;
+        let state = self.state().filter(|state| state.leader_epoch == self.epoch && !self.has_diverged)?;
         Some(state.end().unwrap_or(0))
+    }
+
+    /// Compares the state that was loaded with the log. Returns `false` if the last segment that was copied in this leader epoch
+    /// is not one of this log: the data dir is a copy, and its original has gone on. Then there is no further task, and no
+    /// record counts as copied.
+    pub fn check(&mut self, local: &Local) -> bool {
+        let last = self.state().and_then(|state| state.segments.last());
+        let Some(last) = last.filter(|last| names::epoch_of(&last.object) == Some(self.epoch)) else { return true };
+        let is_same = |segment: &SegmentInfo| {
+            let has_same_time = last.max_timestamp < 0 || segment.max_timestamp == last.max_timestamp;
+            segment.end == last.end && (segment.start != last.start || segment.bytes == last.bytes && has_same_time)
+        };
+        let first = local.segments.first().map_or(local.log_end, |first| first.start);
+        self.has_diverged = local.log_end > 0 && first < last.end && !local.segments.iter().any(is_same);
+        !self.has_diverged
     }
 
     /// Returns the next task; `None` if there is nothing to do until the log or the time changes.
     pub fn next(&self, local: &Local, now: Timestamp) -> Option<Task> {
-        if self.is_fenced {
+        if self.is_fenced || self.has_diverged {
             return None;
         }
         let Some((number, state)) = &self.known else { return Some(Task::Load) };
@@ -144,7 +169,10 @@ impl Keeper {
         let has_left = wanted.garbage.len() > state.garbage.len();
         // The first write of a leader epoch ends the writes of earlier leaders.
         let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
-        if is_new || has_left || claims {
+        // A restore takes the configs from the store.
+        let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
+        let is_reconfigured = is_stored && wanted.topic != state.topic;
+        if is_new || has_left || claims || is_reconfigured {
             return Some(Task::Write { number: number + 1, state: wanted });
         }
         if !self.has_swept && state.leader_epoch == self.epoch {
@@ -160,8 +188,7 @@ impl Keeper {
     pub fn done(&mut self, task: &Task, outcome: Outcome) {
         match (task, outcome) {
             (Task::Load, Outcome::Loaded(found)) => {
-                let (number, state) =
-                    found.unwrap_or_else(|| (0, RemoteState { leader_epoch: -1, ..RemoteState::default() }));
+                let (number, state) = found.unwrap_or_else(|| (0, RemoteState::none()));
                 self.is_fenced = state.leader_epoch > self.epoch;
                 // A write may have been made although its answer was lost.
                 let has = |object: &str| state.segments.iter().any(|segment| segment.object == object);
@@ -200,6 +227,9 @@ impl Keeper {
     /// Returns the state as it should be.
     fn wanted(&self, state: &RemoteState, local: &Local, now: Timestamp) -> RemoteState {
         let mut wanted = RemoteState { leader_epoch: self.epoch, topic: local.topic.clone(), ..state.clone() };
+        if wanted.topic != state.topic {
+            wanted.configured_at = now.max(state.configured_at.saturating_add(1));
+        }
         let mut gone = self.left.clone();
         if state.leader_epoch != self.epoch {
             gone.extend(wanted.end_at(agreed_end(state, local)));
@@ -216,9 +246,7 @@ impl Keeper {
             gone.extend(wanted.segments.drain(..).map(|segment| segment.object));
             wanted.log_start = local.log_start;
         }
-        // Other clusters' objects are theirs.
-        let own = format!("{}/", self.name.cluster_id);
-        wanted.garbage.extend(gone.into_iter().filter(|object| object.starts_with(&own)));
+        wanted.garbage.extend(gone);
         wanted
     }
 

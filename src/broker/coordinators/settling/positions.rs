@@ -1,0 +1,232 @@
+//! The positions of groups in a copy: they are written into one that was read through the protocol, and limited to the ends of
+//! the logs in every copy. A group that is ahead of a log would skip the next records.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::super::loading::{LoadError, replay_log};
+use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
+use super::{SettleError, Settling, Unsettled};
+use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use crate::config::Values;
+use crate::coordinator::groups::offsets::CommittedOffset;
+use crate::coordinator::groups::share::records::{ShareRecord, StateTopics};
+use crate::coordinator::records::Record;
+use crate::coordinator::share::ShareKey;
+use crate::coordinator::share::records::{self as share, Snapshot, StateRecord, Update};
+use crate::coordinator::share::shard::ShareShard;
+use crate::coordinator::{Coordinator, GroupShard, partition_for};
+use crate::log::StorageError;
+use crate::log::checkpoint::Offsets;
+use crate::log::fs::SharedFs;
+use crate::metadata::image::ImageError;
+use crate::metadata::records::{PartitionRecord, TopicRecord};
+use crate::metadata::{Image, MetadataRecord, ResourceType};
+use crate::protocol::Str;
+
+/// How many records are written in one batch.
+const BATCH: usize = 1_000;
+
+/// The positions of the groups of a cluster.
+#[derive(Debug, Default)]
+pub struct GroupPositions {
+    /// The committed offsets of each consumer group and streams group, with their metadata.
+    pub committed: BTreeMap<String, Vec<(TopicPartition, Offset, String)>>,
+    /// The start offsets of each share group.
+    pub share_starts: BTreeMap<String, BTreeMap<TopicPartition, Offset>>,
+}
+
+impl Settling<'_> {
+    /// Returns the number of partitions of an internal topic.
+    fn count(&self, topic: &InternalTopic) -> i32 {
+        self.image.topic(topic.name).map_or(0, |topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
+    }
+
+    /// Returns the end of a partition with its new markers.
+    fn end(&self, copy: &Unsettled<'_>, id: &TopicPartition) -> Offset {
+        let known = copy.ends.get(id).copied().unwrap_or(0);
+        self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
+    }
+
+    /// Returns the coordinator of a partition after its records before `end`; `None` if it has no log.
+    fn replayed<C: Coordinator>(
+        &mut self,
+        partition: &TopicPartition,
+        end: Offset,
+        values: &Values,
+    ) -> Result<Option<C>, SettleError> {
+        let Some(log) = self.log(partition)? else { return Ok(None) };
+        let mut machine = C::configured(values);
+        let load = |error: LoadError| SettleError::Load { partition: partition.clone(), problem: error.to_string() };
+        replay_log(partition, &log.reader(), end.min(log.log_end_offset()), &mut machine).map_err(load)?;
+        Ok(Some(machine))
+    }
+
+    fn append_all<C: Coordinator>(&mut self, id: &TopicPartition, records: &[C::Record]) -> Result<(), SettleError> {
+        records.chunks(BATCH).try_for_each(|records| self.append::<C>(id, records, None))
+    }
+
+    /// Sets committed offsets that are after the end of their partition to this end. If the logs were cut at a moment, groups
+    /// that had committed none get their later ones, with the same limit.
+    pub(super) fn limit_offsets(&mut self, copy: &Unsettled<'_>, values: &Values) -> Result<(), SettleError> {
+        let count = self.count(&OFFSETS);
+        for index in 0..count {
+            let partition = TopicPartition::new(OFFSETS.name, index);
+            let Some(groups) = self.replayed::<GroupShard>(&partition, Offset::MAX, values)? else { continue };
+            let mut known = BTreeMap::new();
+            for group in groups.progress() {
+                known.extend(group.offsets.into_iter().map(|(id, offset)| ((group.group_id.clone(), id), offset)));
+            }
+            let end = |id: &TopicPartition| self.end(copy, id);
+            let ahead = known.iter().filter(|((_, id), offset)| **offset > end(id)).map(|(key, _)| (key, Offset::MAX));
+            let is_new = |key: &(String, TopicPartition)| {
+                !known.contains_key(key) && partition_for(&key.0, count) == index && copy.ends.contains_key(&key.1)
+            };
+            let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later).filter(|(key, _)| is_new(key));
+            let later = later.filter_map(|(key, offset)| offset.map(|offset| (key, offset)));
+            let limited = |((group, id), offset): (&(String, TopicPartition), Offset)| {
+                offset_record(group, (id.clone(), offset.min(end(id)), String::new()), self.now)
+            };
+            let changed: Vec<Record> = ahead.chain(later).map(limited).collect();
+            self.append_all::<GroupShard>(&partition, &changed)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the records after the end of each partition from the states of share groups. If the logs were cut at a moment,
+    /// the states are those of that moment, as far as their log still has them.
+    pub(super) fn limit_share_states(&mut self, copy: &Unsettled<'_>, values: &Values) -> Result<(), SettleError> {
+        for index in 0..self.count(&SHARE_STATE) {
+            let partition = TopicPartition::new(SHARE_STATE.name, index);
+            let Some(latest) = self.replayed::<ShareShard>(&partition, Offset::MAX, values)? else { continue };
+            let cut = copy.as_of.and_then(|as_of| as_of.cuts.get(&partition));
+            let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
+            let earlier = match cut.filter(|_| has_history) {
+                Some(cut) => self.replayed::<ShareShard>(&partition, *cut, values)?,
+                None => None,
+            };
+            let mut changed = Vec::new();
+            for (key, state) in latest.states() {
+                let Some(topic) = self.image.topic_by_id(key.topic_id) else { continue };
+                let id = TopicPartition::new(topic.name.as_str(), key.partition);
+                if cut.is_some() && !has_history {
+                    let group = &key.group_id;
+                    self.notes.push(format!(
+                        "share group {group} keeps its later progress in {id}: its state at that time was deleted"
+                    ));
+                }
+                let then = earlier.as_ref().and_then(|earlier| earlier.state(key));
+                let end = self.end(copy, &id);
+                if cut.is_some() || state.reaches_beyond(end) {
+                    let mut snapshot = state.replaced_by(then.unwrap_or(state), end, self.now);
+                    if cut.is_some() && then.is_none() {
+                        // The group is back at an earlier epoch.
+                        snapshot.state_epoch = 0;
+                    }
+                    changed.push(share::Record { key: key.clone(), value: StateRecord::Snapshot(snapshot) });
+                }
+            }
+            self.append_all::<ShareShard>(&partition, &changed)?;
+        }
+        Ok(())
+    }
+
+    /// Appends records to the partition of an internal topic that `key` belongs to, and creates its log if it has none.
+    fn append_for<C: Coordinator>(
+        &mut self,
+        topic: &InternalTopic,
+        key: &str,
+        records: &[C::Record],
+    ) -> Result<(), SettleError> {
+        let partition = TopicPartition::new(topic.name, partition_for(key, self.count(topic)));
+        let (dir, image) = (self.root.join(partition.to_string()), self.image);
+        self.handles.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
+        if let (Some(log), Some(topic)) = (self.log(&partition)?, image.topic(topic.name)) {
+            log.set_topic_id(topic.id)?;
+        }
+        self.append_all::<C>(&partition, records)
+    }
+
+    /// Writes a share group without members, and its states.
+    fn add_share_group(&mut self, group: &str, starts: &BTreeMap<TopicPartition, Offset>) -> Result<(), SettleError> {
+        let (mut topics, now) = (StateTopics::default(), self.now);
+        for (id, start) in starts {
+            let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
+            topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
+            let key = ShareKey { group_id: group.to_owned(), topic_id, partition: id.partition };
+            let update = Update { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
+            let snapshot = Snapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
+            let (text, value) = (key.text(), StateRecord::Snapshot(snapshot));
+            self.append_for::<ShareShard>(&SHARE_STATE, &text, &[share::Record { key, value }])?;
+        }
+        let records =
+            [ShareRecord::Group(Some((1, 0))), ShareRecord::Target(Some((1, 0))), ShareRecord::States(Some(topics))];
+        let records = records.map(|record| Record::Share { group_id: group.to_owned(), record });
+        self.append_for::<GroupShard>(&OFFSETS, group, &records)
+    }
+}
+
+fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, String), now: Timestamp) -> Record {
+    let value = CommittedOffset {
+        offset,
+        leader_epoch: -1,
+        metadata,
+        commit_timestamp: now,
+        expire_timestamp: None,
+        topic_id: Uuid::ZERO,
+    };
+    Record::Offset { group_id: group.to_owned(), topic: id.topic, partition: id.partition, value: Some(value) }
+}
+
+/// Adds an internal topic with one replica to the metadata.
+fn create(image: &mut Image, topic: &InternalTopic, node: NodeId, values: &Values) -> Result<(), ImageError> {
+    let topic_id = Uuid::random();
+    image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(topic.name), topic_id }))?;
+    for partition_id in 0..(topic.partitions)(values) {
+        image.apply(&MetadataRecord::Partition(PartitionRecord {
+            partition_id,
+            topic_id,
+            leader: node,
+            isr: vec![node],
+            replicas: vec![node],
+            directories: vec![Uuid::ZERO],
+            ..Default::default()
+        }))?;
+    }
+    let mut configs = (topic.configs)(values).into_iter();
+    configs.try_for_each(|(name, value)| image.set_config((ResourceType::Topic, topic.name), name, Some(&value)))
+}
+
+/// Creates the internal topics for groups in a copy that has none, and writes these positions to them. Returns the ends of
+/// their partitions.
+///
+/// # Errors
+/// The copy is then incomplete.
+pub fn write_positions(
+    fs: &SharedFs,
+    root: &Path,
+    image: &mut Image,
+    node: NodeId,
+    positions: &GroupPositions,
+    values: &Values,
+    now: Timestamp,
+) -> Result<Offsets, SettleError> {
+    let has_share_groups = !positions.share_starts.is_empty();
+    for (topic, is_needed) in
+        [(&OFFSETS, has_share_groups || !positions.committed.is_empty()), (&SHARE_STATE, has_share_groups)]
+    {
+        let fail = |problem: String| SettleError::Append { partition: TopicPartition::new(topic.name, 0), problem };
+        if is_needed && image.topic(topic.name).is_none() {
+            create(image, topic, node, values).map_err(|error| fail(error.to_string()))?;
+        }
+    }
+    let mut settling = Settling::new(fs.clone(), root, image, now);
+    for (group, offsets) in &positions.committed {
+        let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
+        settling.append_for::<GroupShard>(&OFFSETS, group, &records)?;
+    }
+    for (group, starts) in &positions.share_starts {
+        settling.add_share_group(group, starts)?;
+    }
+    Ok(settling.close()?.ends)
+}

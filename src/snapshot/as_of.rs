@@ -1,0 +1,128 @@
+//! Cuts the logs of a copy at a moment, and reports what the moment cannot have any more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::assemble::{Assembled, CopyError, open_log};
+use crate::broker::AsOf;
+use crate::common::ids::{Offset, Timestamp, TopicPartition};
+use crate::log::LogReader;
+use crate::log::as_of::AsOfError;
+use crate::log::fs::SharedFs;
+use crate::record::{Batch, EndTxnMarker, batches};
+
+/// How long before the moment the markers of a transaction may have been written that reaches over it.
+const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
+/// How much of a log is read at a time.
+const READ: usize = 4 << 20;
+
+/// Calls `visit` for each batch from `offset` on.
+fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), AsOfError> {
+    while offset < reader.log_end_offset() {
+        let records = reader.read(offset, READ, Offset::MAX, true)?.records;
+        if records.is_empty() {
+            break;
+        }
+        for batch in batches(&records) {
+            let batch = batch?;
+            offset = batch.next_offset();
+            visit(&batch);
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a batch is the marker of a commit; `None` if it is no marker.
+fn outcome(batch: &Batch<'_>) -> Option<bool> {
+    batch.is_control().then(|| EndTxnMarker::read(batch).ok().flatten()).flatten().map(|marker| marker.committed)
+}
+
+/// Returns whether a log lacks one of the offsets from `start` up to `end`.
+fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, AsOfError> {
+    let (mut next, mut has_gaps) = (start, false);
+    walk(reader, reader.log_start_offset().max(start), |batch| {
+        let is_thinned = batch.record_count() <= batch.last_offset_delta();
+        has_gaps |= next < end && (batch.base_offset() > next || is_thinned);
+        next = batch.next_offset();
+    })?;
+    Ok(has_gaps)
+}
+
+impl Assembled {
+    /// Cuts all logs at a moment. Returns what the groups and transactions of the copy need to know of it.
+    pub(super) fn cut_at(&mut self, fs: &SharedFs, moment: Timestamp, now: Timestamp) -> Result<AsOf, CopyError> {
+        let (mut as_of, remote) = (AsOf::default(), self.remote_ranges(fs.as_ref())?);
+        let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for id in self.unchecked.clone() {
+            let dir = self.root.join(id.to_string());
+            let fail = |error: AsOfError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
+            let mut log = open_log(fs, &self.root, &id, true, now)?;
+            let (reader, start) = (log.reader(), self.starts.get(&id).copied().unwrap_or(0));
+            let cut = reader.end_at(moment).map_err(fail)?;
+            let first = reader.log_start_offset();
+            if remote.contains_key(&id) && (cut == Some(first) || first == reader.log_end_offset()) {
+                return Err(CopyError::RemoteMoment { partition: id, offset: first });
+            }
+            as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
+            if let Some(cut) = cut.filter(|_| AsOf::is_truncated(&id.topic)) {
+                if let Some(cause) = self.loss(&id, &reader, start, cut).map_err(fail)? {
+                    lost.entry(cause).or_default().insert(id.topic.clone());
+                }
+                as_of.add_later(&id, &reader, cut)?;
+                let note_outcome = |batch: &Batch<'_>| {
+                    if let Some(committed) = outcome(batch) {
+                        let key = (id.clone(), batch.producer_id());
+                        as_of.outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
+                    }
+                };
+                walk(&reader, cut, note_outcome).map_err(fail)?;
+                // Deleted records stay deleted, and their offsets are not assigned again.
+                match cut <= start {
+                    true => log.truncate_fully_and_start_at(start, now)?,
+                    false => log.cut_to(cut, now).map_err(fail)?,
+                }
+            }
+            let since = reader.offset_for_timestamp(moment.saturating_sub(LONGEST_TRANSACTION));
+            let note_commit = |batch: &Batch<'_>| {
+                if outcome(batch) == Some(true) {
+                    let last = as_of.committed.entry(batch.producer_id()).or_default();
+                    *last = (batch.max_timestamp(), batch.producer_epoch()).max(*last);
+                }
+            };
+            if let Some(since) = since.map_err(|error| fail(error.into()))? {
+                walk(&reader, since.offset, note_commit).map_err(fail)?;
+            }
+            log.close_unsynced(now)?;
+            let end = log.log_end_offset();
+            self.cleaned.entry(id.clone()).and_modify(|to| *to = end.min(*to));
+            self.ends.insert(id, end);
+        }
+        for (cause, topics) in lost {
+            self.notes.extend(
+                topics.into_iter().map(|topic| format!("topic {topic} may lack records of that time: {cause}")),
+            );
+        }
+        Ok(as_of)
+    }
+
+    /// Returns why a partition that is cut at `cut` may lack records that it had at the moment.
+    fn loss(
+        &self,
+        id: &TopicPartition,
+        reader: &LogReader,
+        start: Offset,
+        cut: Offset,
+    ) -> Result<Option<&'static str>, AsOfError> {
+        // A group without an offset of that time gets its later one.
+        if id.topic.starts_with("__") {
+            return Ok(None);
+        }
+        let is_compacted =
+            self.image.topic_config(&id.topic, "cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+        // A snapshot that was read through the protocol does not know how far compaction had come.
+        let has_passed = self.cleaned.get(id).map_or(is_compacted, |to| *to > cut && *to > start);
+        if has_passed && has_gaps(reader, start, cut)? {
+            return Ok(Some("compaction has removed the values of keys that were written again later"));
+        }
+        Ok((start > 0 && cut <= start).then_some("retention or DeleteRecords has deleted all records that are older"))
+    }
+}

@@ -1,0 +1,183 @@
+//! A new life of a cluster: what a fork, both kinds of snapshot and a restore have in common.
+//!
+//! | rule | how |
+//! |---|---|
+//! | it owns nothing of its origin | a cluster id of its own, and so folders of its own for remote segments and tables |
+//! | it records its origin | `remote.log.restore.from` of each tiered topic and table: the origin's folder and the offsets |
+//! | counters never go back | leader epochs and producer ids are above those in the logs |
+//! | no transaction stays open | each one gets its markers |
+//! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
+//!
+//! `topics restore` begins a new life of one topic in a running cluster, with the same record ([`origin_in_store`]). Brokers
+//! read the record: [`crate::tiered::lives`] shares the remote segments, and a table begins with its origin's rows.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::assemble::{Assembled, CopyError};
+use crate::broker::{AsOf, Unsettled, is_tiered, settle};
+use crate::common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use crate::config::tiered::Origin;
+use crate::config::{Values, topic as key};
+use crate::log::checkpoint::Offsets;
+use crate::log::fs::{FileSystem, SharedFs};
+use crate::metadata::{Image, ResourceType};
+use crate::tiered::topics::StoredTopic;
+use crate::tiered::{PartitionName, RemoteState};
+
+/// How a new life relates to its origin.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Lineage<'a> {
+    /// The cluster id of the origin; `None` if the records differ from the origin's, because they were masked.
+    pub origin: Option<&'a str>,
+    /// Whether the new life is beside its origin, and does not take its place.
+    pub is_fork: bool,
+    /// Whether it uses all remote segments of its origin, and not only those that its logs lack.
+    pub shares_segments: bool,
+    /// Set if the logs were cut at a moment.
+    pub as_of: Option<&'a AsOf>,
+}
+
+/// Returns the folder of a topic in the object store.
+pub(super) fn folder_in_store(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
+    PartitionName { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }.topic_folder()
+}
+
+/// Returns the offsets of each partition of a log dir that are only in the object store.
+pub(super) fn remote_ranges(
+    fs: &dyn FileSystem,
+    root: &std::path::Path,
+    image: &Image,
+    starts: &Offsets,
+) -> Result<BTreeMap<TopicPartition, Range<Offset>>, CopyError> {
+    let mut ranges = BTreeMap::new();
+    for topic in image.topics().filter(|topic| is_tiered(image, &topic.name)) {
+        for (index, _) in (0..).zip(&topic.partitions) {
+            let id = TopicPartition::new(topic.name.as_str(), index);
+            let dir = root.join(id.to_string());
+            if fs.stat(&dir).map_err(CopyError::file(&dir))?.is_none() {
+                continue;
+            }
+            let names = fs.list(&dir).map_err(CopyError::file(&dir))?;
+            let first = names.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse().ok()).min();
+            let range = starts.get(&id).copied().unwrap_or(0)..first.unwrap_or(0);
+            if !range.is_empty() {
+                ranges.insert(id, range);
+            }
+        }
+    }
+    Ok(ranges)
+}
+
+/// Returns the origin of a topic that continues what a store has of it.
+pub fn origin_in_store(name: &str, topic: &StoredTopic) -> Origin {
+    let latest_epoch = |state: &RemoteState| {
+        let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
+        epochs.fold(state.leader_epoch, i32::max)
+    };
+    let count = topic.partitions.keys().max().map_or(0, |last| last + 1);
+    let end = |index| topic.partitions.get(&index).map_or(0, |state| state.end().unwrap_or(state.log_start));
+    Origin {
+        folder: folder_in_store(&topic.cluster_id, name, topic.topic_id),
+        epoch: topic.partitions.values().map(latest_epoch).fold(0, i32::max).saturating_add(1),
+        ends: Some((0..count).map(end).collect()),
+        is_fork: false,
+        is_complete: false,
+    }
+}
+
+impl Assembled {
+    /// Returns the offsets of each partition that are only in the object store.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remote_ranges(&self, fs: &dyn FileSystem) -> Result<BTreeMap<TopicPartition, Range<Offset>>, CopyError> {
+        remote_ranges(fs, &self.root, &self.image, &self.starts)
+    }
+
+    /// Makes the copy a new life of its origin, by the rules of this module. Returns its cluster id.
+    ///
+    /// # Errors
+    /// [`CopyError`]. The folder is then incomplete.
+    pub fn begin_life(
+        &mut self,
+        fs: &SharedFs,
+        lineage: &Lineage<'_>,
+        values: &Values,
+        now: Timestamp,
+    ) -> Result<String, CopyError> {
+        // Markers follow, which the origin does not have.
+        let mut continued = self.ends.clone();
+        continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
+        let copy = Unsettled {
+            root: &self.root,
+            image: &self.image,
+            ends: &self.ends,
+            unchecked: &self.unchecked,
+            as_of: lineage.as_of,
+        };
+        let settled = settle(fs.clone(), &copy, values, now)?;
+        self.ends.extend(settled.ends);
+        self.notes.extend(settled.notes);
+        let next_epoch = |topic: &str, index: i32| {
+            let known = self.image.partition(topic, index)?.leader_epoch;
+            let in_log = settled.epochs.get(&TopicPartition::new(topic, index));
+            Some(in_log.map_or(known, |in_log| known.max(*in_log)).saturating_add(1))
+        };
+        self.image = self.image.copy(|_| true, None, next_epoch)?;
+        self.image.set_next_producer_id(settled.next_producer_id)?;
+        self.record_origins(fs.as_ref(), lineage, &continued)?;
+        Ok(Uuid::random().to_string())
+    }
+
+    /// Sets `remote.log.restore.from` of the topics that use the object store, and deletes that of an earlier life.
+    fn record_origins(
+        &mut self,
+        fs: &dyn FileSystem,
+        lineage: &Lineage<'_>,
+        continued: &Offsets,
+    ) -> Result<(), CopyError> {
+        let (image, remote) = (&self.image, self.remote_ranges(fs)?);
+        let mut changes = Vec::new();
+        for topic in image.topics() {
+            let (name, earlier) = (topic.name.as_str(), image.origin_of(&topic.name));
+            let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled");
+            let Some(cluster_id) = lineage.origin.filter(|_| is_table || is_tiered(image, name)) else {
+                changes.extend(earlier.map(|_| (name.to_owned(), None)));
+                continue;
+            };
+            let folder = folder_in_store(cluster_id, name, topic.id);
+            let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
+            let shares = lineage.shares_segments && is_tiered(image, name);
+            let lacks_records = ids().any(|id| remote.contains_key(&id));
+            // A snapshot has the record already, with the ends before its own markers.
+            let earlier = earlier.filter(|earlier| earlier.folder == folder);
+            let end = |id: TopicPartition| match lacks_records && !shares {
+                true => remote.get(&id).map_or(0, |range| range.end),
+                false => {
+                    let end = continued.get(&id).copied().unwrap_or(0);
+                    earlier
+                        .as_ref()
+                        .and_then(|earlier| earlier.end_of(id.partition))
+                        .map_or(end, |known| known.min(end))
+                }
+            };
+            let origin = Origin {
+                epoch: topic.partitions.iter().map(|partition| partition.leader_epoch).min().unwrap_or(0),
+                ends: Some(ids().map(end).collect()),
+                is_fork: lineage.is_fork,
+                is_complete: !shares && !lacks_records,
+                folder,
+            };
+            changes.push((name.to_owned(), Some(origin.to_string())));
+        }
+        for (topic, value) in changes {
+            self.image.set_config(
+                (ResourceType::Topic, &topic),
+                key::REMOTE_LOG_RESTORE_FROM.name(),
+                value.as_deref(),
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! The remote segments of a copy: a fork shares them, and a snapshot gets them as files.
+
+use std::io::IoSlice;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::assemble::{Assembled, CopyError};
+use super::folder::Reference;
+use crate::common::ids::{Offset, TopicPartition};
+use crate::log::fs::{FileSystem, OpenMode, remove_if_there, share_or_copy};
+use crate::log::{AbortedTxn, partition_metadata};
+use crate::tiered::object::Damaged;
+use crate::tiered::topics::TopicsError;
+use crate::tiered::{Files, PartitionName, RemoteLog, RemoteSegment, RemoteState, StoreError};
+
+/// How many partitions of a fork get their first state at a time.
+const AT_ONCE: usize = 16;
+/// How many bytes are downloaded with one request.
+const READ: usize = 16 << 20;
+
+fn failed(files: &Files) -> impl Fn(StoreError) -> CopyError {
+    |source| TopicsError::Read { url: files.url(), source }.into()
+}
+
+/// Returns the error for records that are neither in a log nor in the store.
+fn missing(files: &Files, name: &PartitionName, offsets: Range<Offset>) -> CopyError {
+    failed(files)(Damaged(format!("{name} lacks the offsets {} to {}", offsets.start, offsets.end - 1)).into())
+}
+
+fn segment_path(dir: &Path, base: Offset, suffix: &str) -> PathBuf {
+    dir.join(format!("{base:020}.{suffix}"))
+}
+
+impl Assembled {
+    /// Lets the life with this cluster id use the remote segments of the origin that the metadata names, which then does not
+    /// delete them. A partition that has a state is left as it is.
+    ///
+    /// # Errors
+    /// [`CopyError::OldSegments`].
+    pub async fn share_remote_segments(&self, files: &Files, cluster_id: &str, is_new: bool) -> Result<(), CopyError> {
+        let mut adoptions = Vec::new();
+        for topic in self.image.topics() {
+            let Some(origin) = self.image.origin_of(&topic.name).filter(|origin| !origin.is_complete) else { continue };
+            let origin = std::sync::Arc::new(origin);
+            for (partition, _) in (0..).zip(&topic.partitions).filter(|(index, _)| origin.end_of(*index) != Some(0)) {
+                let (cluster_id, origin, files) = (cluster_id.to_owned(), origin.clone(), files.clone());
+                let name = PartitionName { cluster_id, topic: topic.name.clone(), topic_id: topic.id, partition };
+                adoptions.push(async move {
+                    if is_new || files.newest_state(&name).await?.is_none() {
+                        // A segment that ends after the cut is on the disk of a new fork too.
+                        files.adopt(&name, &origin, is_new).await?;
+                    }
+                    Ok(())
+                });
+            }
+        }
+        futures_util::stream::iter(adoptions).buffer_unordered(AT_ONCE).try_collect().await.map_err(failed(files))
+    }
+
+    /// Adds the records that the cluster `origin` has only in the store to the logs. Files that the earlier snapshot in
+    /// `earlier` has are shared with it.
+    ///
+    /// # Errors
+    /// The store cannot be read, or lacks records; file system errors.
+    pub async fn download_remote_segments(
+        &mut self,
+        fs: &dyn FileSystem,
+        files: &Files,
+        origin: &str,
+        earlier: Option<&Path>,
+    ) -> Result<(), CopyError> {
+        for (id, offsets) in self.remote_ranges(fs)? {
+            let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
+            let (cluster_id, topic) = (origin.to_owned(), id.topic.clone());
+            let name = PartitionName { cluster_id, topic, topic_id, partition: id.partition };
+            let earlier = earlier.map(|earlier| earlier.join(id.to_string()));
+            let earlier =
+                earlier.filter(|dir| matches!(partition_metadata::read(fs, dir), Ok(Some(id)) if id == topic_id));
+            let download = Download { fs, files, dir: self.root.join(id.to_string()), earlier, name };
+            let start = download.all(offsets).await?;
+            if start > 0 {
+                self.starts.insert(id, start);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The download of one partition.
+struct Download<'a> {
+    fs: &'a dyn FileSystem,
+    files: &'a Files,
+    name: PartitionName,
+    dir: PathBuf,
+    earlier: Option<PathBuf>,
+}
+
+impl Download<'_> {
+    async fn state(&self) -> Result<RemoteState, CopyError> {
+        let found = self.files.newest_state(&self.name).await.map_err(failed(self.files))?;
+        Ok(found.map(|(_, state)| state).unwrap_or_default())
+    }
+
+    /// Writes the segments with these offsets, the newest first, because retention goes on. Returns the log start offset.
+    async fn all(&self, offsets: Range<Offset>) -> Result<Offset, CopyError> {
+        let state = self.state().await?;
+        let stored = state.end().unwrap_or(state.log_start);
+        if stored < offsets.end {
+            return Err(missing(self.files, &self.name, stored.max(offsets.start)..offsets.end));
+        }
+        let mut first = offsets.end;
+        let needed = state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start);
+        for segment in needed.rev() {
+            let segment = RemoteSegment { end: segment.end.min(offsets.end), ..segment.clone() };
+            match self.segment(&segment).await {
+                Ok(()) => first = segment.start,
+                Err(error) if self.state().await?.log_start < segment.end => return Err(error),
+                // Retention has deleted it.
+                Err(_) => {
+                    let path = segment_path(&self.dir, segment.start, "log");
+                    remove_if_there(self.fs, &path).map_err(CopyError::file(&path))?;
+                    break;
+                }
+            }
+        }
+        Ok(first.max(offsets.start))
+    }
+
+    /// Writes a segment with its aborted transactions. Its indexes are built when they are needed.
+    async fn segment(&self, segment: &RemoteSegment) -> Result<(), CopyError> {
+        let tail = self.files.tail(segment).await.map_err(failed(self.files))?;
+        let path = segment_path(&self.dir, segment.start, "log");
+        match self.earlier_file(segment, tail.crc) {
+            Some(same) => share_or_copy(self.fs, &same, &path, None).map(drop).map_err(CopyError::file(&path))?,
+            None => self.batches(segment, &path).await?,
+        }
+        let ended = tail.aborted.iter().filter(|txn| (segment.start..segment.end).contains(&txn.last_offset));
+        let bytes: Vec<u8> = ended.flat_map(AbortedTxn::encode).collect();
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let path = segment_path(&self.dir, segment.start, "txnindex");
+        let written =
+            self.fs.open(&path, OpenMode::Fresh).and_then(|file| file.write_at(0, &mut [IoSlice::new(&bytes)]));
+        written.map_err(CopyError::file(&path))
+    }
+
+    /// Returns the file of the earlier snapshot that has exactly the batches of a segment.
+    fn earlier_file(&self, segment: &RemoteSegment, crc: u32) -> Option<PathBuf> {
+        let path = segment_path(self.earlier.as_ref()?, segment.start, "log");
+        let is_whole = crate::tiered::names::end_of(&segment.object) == Some(segment.end);
+        let bytes = super::verify::mapped(self.fs, &path).ok().filter(|_| is_whole)?;
+        (bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
+    }
+
+    async fn batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {
+        let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
+        let state = RemoteState { segments: vec![segment.clone()], ..RemoteState::default() };
+        let (log, mut offset, mut position) = (RemoteLog { state: &state, reader: self.files }, segment.start, 0);
+        while let Some(bytes) = log.read(offset, READ, true).await.map_err(failed(self.files))? {
+            for batch in crate::record::batches(&bytes) {
+                let checked = batch.and_then(|batch| batch.verify_crc().map(|()| batch.next_offset()));
+                let damaged = |error| Damaged(format!("{} is damaged at offset {offset}: {error}", segment.object));
+                offset = checked.map_err(|error| failed(self.files)(damaged(error).into()))?;
+            }
+            file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;
+            position += bytes.len() as u64;
+        }
+        // Only a segment that ends with a gap has all its bytes before its last offset.
+        match offset < segment.end && position < segment.bytes {
+            true => Err(missing(self.files, &self.name, offset..segment.end)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Checks that a store has the records to which a snapshot refers.
+///
+/// # Errors
+/// The first offsets that the store lacks, or its error.
+pub async fn check_references(files: &Files, references: &[Reference]) -> Result<(), CopyError> {
+    for Reference { partition: TopicPartition { partition, .. }, offsets, folder } in references {
+        let Some(name) = PartitionName::in_folder(folder, *partition) else { continue };
+        let own = files.partitions(&name).await.map_err(failed(files))?;
+        let state = files.with_inherited(&own).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
+        let (first, end) = (state.segments.first().map_or(offsets.end, |first| first.start), state.end().unwrap_or(0));
+        if first.max(state.log_start) > offsets.start {
+            return Err(missing(files, &name, offsets.start..first.max(state.log_start).min(offsets.end)));
+        }
+        if end < offsets.end {
+            return Err(missing(files, &name, end..offsets.end));
+        }
+        for segment in
+            state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start)
+        {
+            files.check(segment).await.map_err(failed(files))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Checks the records of a snapshot.
+//!
+//! The CRC of a batch leaves out its offset and its leader epoch. So the list of files has a checksum of these for each
+//! segment. A snapshot of an earlier release has none: there the offsets must only rise, up to the next segment or the
+//! end of the log.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::CopyError;
+use super::folder::{Manifest, Reference, damaged, partition_of};
+use super::life::{folder_in_store, remote_ranges};
+use crate::common::ids::Offset;
+use crate::controller::read_metadata;
+use crate::log::fs::{FileSystem, OpenMode};
+use crate::log::{checkpoint, damage_in};
+use crate::record::batches;
+
+/// Returns the content of a file, without a copy.
+pub(super) fn mapped(fs: &dyn FileSystem, path: &Path) -> io::Result<Bytes> {
+    let file = fs.open(path, OpenMode::Read)?;
+    match file.len()? {
+        0 => Ok(Bytes::new()),
+        len => file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?),
+    }
+}
+
+/// What the headers of a segment's batches contain.
+#[derive(Debug, Default)]
+pub(super) struct Headers {
+    /// The CRC-32C of their offsets, leader epochs and CRCs.
+    pub(super) crc: u32,
+    /// The offset after the last batch.
+    end: Option<Offset>,
+}
+
+impl Headers {
+    pub(super) fn of(fs: &dyn FileSystem, path: &Path) -> Result<Headers, CopyError> {
+        let (bytes, mut headers) = (mapped(fs, path).map_err(CopyError::file(path))?, Headers::default());
+        for batch in batches(&bytes).map_while(Result::ok) {
+            let (offset, epoch) = (batch.base_offset().to_be_bytes(), batch.partition_leader_epoch().to_be_bytes());
+            let fields: [&[u8]; 3] = [&offset, &epoch, &batch.crc().to_be_bytes()];
+            headers.crc = fields.into_iter().fold(headers.crc, crc32c::crc32c_append);
+            headers.end = Some(batch.next_offset());
+        }
+        Ok(headers)
+    }
+}
+
+impl Manifest {
+    /// As [`Manifest::open`], and reads all records.
+    ///
+    /// # Errors
+    /// The first file that is missing or damaged, and where.
+    pub fn verify(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
+        let manifest = Manifest::open(fs, root)?;
+        let ends = checkpoint::read(fs, root, checkpoint::HIGH_WATERMARK)?;
+        // The first offset of the segment that was read last, by folder.
+        let mut next: BTreeMap<&str, Offset> = BTreeMap::new();
+        for (name, info) in manifest.files.iter().rev().filter(|(name, _)| name.ends_with(".log")) {
+            let path = root.join(name);
+            if let Some(damage) = damage_in(fs, &path).map_err(CopyError::file(&path))? {
+                return Err(damaged(&path, damage));
+            }
+            let headers = Headers::of(fs, &path)?;
+            let (folder, file) = name.split_once('/').unwrap_or_default();
+            let base = file.trim_end_matches(".log").parse().unwrap_or(0);
+            let (partition, later) = (partition_of(folder), next.insert(folder, base));
+            let limit = later.or_else(|| ends.get(partition.as_ref()?).copied());
+            if let (Some(end), Some(limit)) = (headers.end, limit)
+                && end > limit
+            {
+                return Err(damaged(&path, format!("its last offset is {}: it must be below {limit}", end - 1)));
+            }
+            if info.headers.is_some_and(|crc| crc != headers.crc) {
+                let text = "the offset or the leader epoch of a batch has changed since the snapshot was taken";
+                return Err(damaged(&path, text.to_owned()));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the records that the snapshot in `root` has only in an object store. Only those of earlier releases have any.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn references(&self, fs: &dyn FileSystem, root: &Path) -> Result<Vec<Reference>, CopyError> {
+        let image = read_metadata(fs, root)?.unwrap_or_default();
+        let ranges = remote_ranges(fs, root, &image, &checkpoint::read(fs, root, checkpoint::LOG_START)?)?;
+        let references = ranges.into_iter().filter_map(|(partition, offsets)| {
+            let folder = folder_in_store(&self.cluster_id, &partition.topic, image.topic(&partition.topic)?.id);
+            Some(Reference { partition, offsets, folder })
+        });
+        Ok(references.collect())
+    }
+}

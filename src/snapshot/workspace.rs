@@ -1,0 +1,107 @@
+//! A temporary folder beside a path. A command creates and deletes files only in it, and so never one of the user's.
+//!
+//! ```text
+//! .strandline-<checksum of the path's name>-<random id>/
+//!   .lock       held while the command runs
+//!   new         what it writes or unpacks
+//!   old         an older snapshot, while it is being replaced
+//! ```
+//! Crash: the next command for the same path finds the folder by its name and its free lock. It gives `old` its name back if
+//! nothing has that name, and deletes the rest.
+
+use std::path::{Path, PathBuf};
+
+use super::CopyError;
+use crate::common::ids::Uuid;
+use crate::log::fs::{FileLock, FileSystem, SharedFs};
+
+const LOCK: &str = ".lock";
+const OLD: &str = "old";
+
+/// The folder; see the module. It is deleted when this value is dropped.
+pub struct Workspace {
+    fs: SharedFs,
+    dir: PathBuf,
+    path: PathBuf,
+    _lock: Box<dyn FileLock>,
+}
+
+impl std::fmt::Debug for Workspace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Workspace").field(&self.dir).finish()
+    }
+}
+
+/// Returns the folder that contains `path`.
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Deletes a workspace, after an older snapshot in it has got its name back.
+fn clean_up(fs: &dyn FileSystem, dir: &Path, path: &Path) -> std::io::Result<()> {
+    let old = dir.join(OLD);
+    if fs.stat(&old)?.is_some() && fs.stat(path)?.is_none() {
+        fs.rename(&old, path)?;
+    }
+    fs.remove_dir_all(dir)
+}
+
+impl Workspace {
+    /// Creates the workspace for `path`, and removes those of interrupted commands.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn beside(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
+        let (parent, name) = (parent(path), path.file_name().unwrap_or_default());
+        let prefix = format!(".strandline-{:08x}-", crc32c::crc32c(name.as_encoded_bytes()));
+        fs.create_dir_all(parent).map_err(CopyError::file(parent))?;
+        for entry in fs.list(parent).map_err(CopyError::file(parent))? {
+            let is_workspace = entry.name.strip_prefix(&prefix).is_some_and(|id| id.parse::<Uuid>().is_ok());
+            let dir = parent.join(&entry.name);
+            if is_workspace && let Ok(_unused) = fs.lock(&dir.join(LOCK)) {
+                clean_up(fs.as_ref(), &dir, path).map_err(CopyError::file(&dir))?;
+            }
+        }
+        let dir = parent.join(format!("{prefix}{}", Uuid::random()));
+        let lock = fs.create_dir_all(&dir).and_then(|()| fs.lock(&dir.join(LOCK))).map_err(CopyError::file(parent))?;
+        Ok(Workspace { fs: fs.clone(), dir, path: path.to_owned(), _lock: lock })
+    }
+
+    /// Returns the folder for the command's files. It does not exist at first.
+    pub fn folder(&self) -> PathBuf {
+        self.dir.join("new")
+    }
+
+    /// Returns a path for one more file.
+    pub(super) fn file(&self) -> PathBuf {
+        self.dir.join("file")
+    }
+
+    /// Returns the path that it is beside.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn fs(&self) -> &dyn FileSystem {
+        self.fs.as_ref()
+    }
+
+    /// Moves the folder at the path into the workspace, with which it is deleted if another one gets its name.
+    pub(super) fn set_aside(&self) -> Result<(), CopyError> {
+        self.fs.rename(&self.path, &self.dir.join(OLD)).map_err(CopyError::file(&self.path))
+    }
+
+    /// Gives a file or folder of the workspace the name of the path.
+    pub(super) fn move_out(&self, from: &Path) -> Result<(), CopyError> {
+        let renamed = self.fs.rename(from, &self.path);
+        renamed.and_then(|()| self.fs.sync_dir(parent(&self.path))).map_err(CopyError::file(&self.path))
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        if let Err(error) = clean_up(self.fs.as_ref(), &self.dir, &self.path) {
+            tracing::warn!(path = %self.dir.display(), %error, "could not delete a temporary folder");
+        }
+    }
+}

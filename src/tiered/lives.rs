@@ -1,0 +1,282 @@
+//! The lives of a topic in a store: how one continues another, and when an object that they share is deleted.
+//!
+//! A life is a topic in one cluster, with a folder of its own. A fork or a restore begins a new life, whose first state
+//! names its origin and may list the origin's objects. No life writes into the folder of another one.
+//!
+//! ```text
+//! adopt      1. read the origin's state    2. write the own state with its objects    3. read the origin's state again
+//! release    1. write the own state without the objects    2. read the states of all other lives    3. delete the unused
+//! ```
+//! Both write before they read. So if they run at the same time, either the release finds the new user, or the adoption finds
+//! that the objects were released and leaves them out. If two lives release the same object, at least one deletes it.
+//!
+//! A life that was *replaced* does not count as a user: a later one continues it under the same cluster id, and it has
+//! written nothing since. Its cluster lost its disks, so it would never release anything.
+//!
+//! Crash: a release is repeated, because its objects are the `garbage` of a state. The states of a deleted topic are marked
+//! first and deleted last.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::files::{Files, StoreError};
+use super::names::{self, PartitionName};
+use super::state::{Ancestor, RemoteState};
+use crate::common::ids::Offset;
+use crate::config::tiered::Origin;
+use crate::store::{TABLES, tables_folder};
+
+/// A state file with its number.
+pub type Numbered = (u64, RemoteState);
+
+/// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
+const MOST_ANCESTORS: usize = 64;
+
+/// Returns whether `later` continues the life in `folder`, whose newest state has `number`, and that life has not gone on.
+pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteState) -> bool {
+    later.ancestor().is_some_and(|ancestor| {
+        // A state of an earlier release does not have the number.
+        ancestor.folder == folder && !ancestor.is_fork && (later.origin.is_none() || ancestor.state == number)
+    })
+}
+
+/// Returns the lives that were replaced by another one of `lives`, each with that successor.
+fn replaced(lives: &BTreeMap<PartitionName, Numbered>) -> BTreeMap<&PartitionName, &PartitionName> {
+    let successor = |name: &PartitionName, number: u64| {
+        let replaces = |(later, (_, state)): &(&PartitionName, &Numbered)| {
+            later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
+        };
+        lives.iter().find(replaces).map(|(later, _)| later)
+    };
+    lives.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
+}
+
+impl Files {
+    /// Returns the folders of all lives of a partition's topic in these clusters, each with the same partition index.
+    async fn namesakes(&self, name: &PartitionName, clusters: Vec<String>) -> Result<Vec<PartitionName>, StoreError> {
+        let mut found = Vec::new();
+        for cluster_id in clusters {
+            let ids = self.topics(&cluster_id).await?.into_iter().filter(|(topic, _)| *topic == name.topic);
+            found.extend(ids.map(|(_, topic_id)| PartitionName {
+                cluster_id: cluster_id.clone(),
+                topic_id,
+                ..name.clone()
+            }));
+        }
+        Ok(found)
+    }
+
+    /// Returns the newest state of a partition in each life of its topic.
+    async fn lives(&self, name: &PartitionName) -> Result<BTreeMap<PartitionName, Numbered>, StoreError> {
+        let mut lives = BTreeMap::new();
+        for life in self.namesakes(name, self.clusters().await?).await? {
+            if let Some(found) = self.newest_state(&life).await? {
+                lives.insert(life, found);
+            }
+        }
+        Ok(lives)
+    }
+
+    /// Returns the generation of a new life: one more than that of all earlier topics with its name in its cluster.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn next_generation(&self, name: &PartitionName) -> Result<u32, StoreError> {
+        let mut latest = 0;
+        for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
+            if life.topic_id != name.topic_id {
+                let states = self.partitions(&life).await?;
+                latest = states.values().map(|(_, state)| state.generation).fold(latest, u32::max);
+            }
+        }
+        Ok(latest.saturating_add(1))
+    }
+
+    /// Returns the newest state of each partition of a life. A partition without one has that of the life's origin, if the
+    /// life was restored from the store.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn with_inherited(
+        &self,
+        own: &BTreeMap<i32, Numbered>,
+    ) -> Result<BTreeMap<i32, RemoteState>, StoreError> {
+        let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
+        let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
+        let next = |life: &BTreeMap<i32, Numbered>| {
+            let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
+            PartitionName::in_folder(&ancestor.folder, 0).filter(|_| !ancestor.is_complete && !ancestor.is_fork)
+        };
+        let mut origin = next(own);
+        for _ in 0..MOST_ANCESTORS {
+            let Some(name) = origin.filter(|_| (0..count).any(|index| !states.contains_key(&index))) else { break };
+            let earlier = self.partitions(&name).await?;
+            origin = next(&earlier);
+            for (index, (_, state)) in earlier.into_iter().filter(|(_, (_, state))| !state.is_deleted()) {
+                states.entry(index).or_insert(state);
+            }
+        }
+        Ok(states)
+    }
+
+    /// Returns the first state of a new life of a partition, and writes nothing. With `whole_segments`, a segment that has
+    /// records after the origin's end offset is left out, otherwise it is cut there.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn inherited(
+        &self,
+        name: &PartitionName,
+        origin: &Origin,
+        whole_segments: bool,
+    ) -> Result<RemoteState, StoreError> {
+        let Some(from) = PartitionName::in_folder(&origin.folder, name.partition) else {
+            return Ok(RemoteState::none());
+        };
+        let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
+        let ancestor = Ancestor {
+            folder: origin.folder.clone(),
+            state: own.as_ref().map(|(number, _)| *number),
+            end,
+            is_fork: origin.is_fork,
+            is_complete: origin.is_complete,
+        };
+        let earlier = match own {
+            _ if origin.is_complete || end == Some(0) => None,
+            Some((_, state)) => Some(state),
+            None => self.with_inherited(&self.partitions(&from).await?).await?.remove(&name.partition),
+        };
+        let RemoteState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
+        let end = end.unwrap_or(Offset::MAX);
+        segments.retain(|segment| !whole_segments || segment.end <= end);
+        let mut state = RemoteState {
+            log_start: log_start.min(end),
+            segments,
+            topic,
+            origin: Some(ancestor),
+            ..RemoteState::none()
+        };
+        state.end_at(end);
+        state.begin_at(state.log_start);
+        Ok(state)
+    }
+
+    /// Returns the newest state of a partition that continues `origin`. If it has none yet, writes its first one.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn adopt(
+        &self,
+        name: &PartitionName,
+        origin: &Origin,
+        whole_segments: bool,
+    ) -> Result<Numbered, StoreError> {
+        let generation = self.next_generation(name).await?;
+        let mut state = RemoteState { generation, ..self.inherited(name, origin, whole_segments).await? };
+        let mut number = 0;
+        loop {
+            if !self.create_state(name, number, &state).await? {
+                match self.newest_state(name).await? {
+                    Some(found) => return Ok(found),
+                    None => continue,
+                }
+            }
+            if state.segments.is_empty() {
+                return Ok((number, state));
+            }
+            let again = self.inherited(name, origin, whole_segments).await?;
+            if state.segments.iter().all(|segment| again.segments.contains(segment)) {
+                return Ok((number, state));
+            }
+            // The origin has released objects meanwhile, and may have deleted them.
+            let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
+            state = RemoteState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
+            number += 1;
+        }
+    }
+
+    /// Deletes those of a partition's objects that no other life uses. Its own newest state must not list them.
+    ///
+    /// # Errors
+    /// [`StoreError`]. Some may remain.
+    pub async fn release(&self, name: &PartitionName, objects: &[String]) -> Result<usize, StoreError> {
+        let lives = self.lives(name).await?;
+        let replaced = replaced(&lives);
+        let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
+        let used: BTreeSet<&String> =
+            users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
+        let unused: Vec<String> = objects.iter().filter(|object| !used.contains(object)).cloned().collect();
+        let count = unused.len();
+        self.delete(unused).await.map(|()| count)
+    }
+
+    /// Ends the life in a topic's folder, with the lives that it replaced. Objects that another life uses stay. Returns how
+    /// many files it has changed; call it again until that is 0, because an upload may end meanwhile.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn delete_life(&self, folder: &str) -> Result<usize, StoreError> {
+        let Some(any) = PartitionName::in_folder(folder, 0) else { return Ok(0) };
+        let mut changed = 0;
+        for partition in self.partition_indexes(&any).await? {
+            changed += self.delete_partition(&PartitionName { partition, ..any.clone() }).await?;
+        }
+        self.remove_empty_folders(folder).await;
+        Ok(changed)
+    }
+
+    async fn delete_partition(&self, name: &PartitionName) -> Result<usize, StoreError> {
+        if let Some((number, mut state)) = self.newest_state(name).await?.filter(|(_, state)| !state.is_deleted()) {
+            state.mark_deleted();
+            if !self.create_state(name, number + 1, &state).await? {
+                return Ok(1);
+            }
+        }
+        let lives = self.lives(name).await?;
+        let replaced = replaced(&lives);
+        // The oldest life comes last.
+        let mut ended = vec![name];
+        while let Some((earlier, _)) =
+            replaced.iter().find(|(earlier, later)| ended.contains(later) && !ended.contains(earlier))
+        {
+            ended.push(earlier);
+        }
+        let mut changed = 0;
+        for life in ended.into_iter().rev() {
+            let (mut objects, states): (Vec<_>, Vec<_>) =
+                self.list(&life.to_string()).await?.into_iter().partition(|object| !names::is_state(object));
+            if let Some((_, state)) = lives.get(life) {
+                objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
+            }
+            changed += self.release(name, &objects).await? + states.len();
+            // The newest file goes last, because an earlier one would be valid again.
+            for state in states {
+                self.delete(vec![state]).await?;
+            }
+            let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
+            for folder in owners.map(str::to_owned).chain([life.topic_folder()]).collect::<BTreeSet<_>>() {
+                if self.list(&folder).await?.is_empty() {
+                    self.remove_empty_folders(&folder).await;
+                }
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Ends the lives of all topics of a cluster that has stopped for good, and deletes its tables.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn delete_cluster(&self, cluster_id: &str) -> Result<(), StoreError> {
+        for (topic, topic_id) in self.topics(cluster_id).await? {
+            let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
+            while self.delete_life(&name.topic_folder()).await? > 0 {}
+        }
+        let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
+        self.delete(self.list(&tables).await?).await?;
+        self.remove_empty_folders(&tables).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Lives that share objects.
+
+use super::*;
+use crate::common::ids::Uuid;
+use crate::store::{Options, Store};
+use crate::tiered::RemoteSegment;
+use crate::tiered::topics::{StoredTopics, TopicsError};
+
+struct World {
+    dir: tempfile::TempDir,
+    files: Files,
+}
+
+fn life(cluster_id: &str) -> PartitionName {
+    PartitionName { cluster_id: cluster_id.into(), topic: "flights".into(), topic_id: Uuid::random(), partition: 0 }
+}
+
+fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> Origin {
+    Origin { folder: of.topic_folder(), epoch: 1, ends: Some(vec![end]), is_fork, is_complete: false }
+}
+
+impl World {
+    fn new() -> World {
+        let dir = tempfile::tempdir().unwrap();
+        World { files: Files::new(Store::open(dir.path().to_str().unwrap(), &Options::default()).unwrap()), dir }
+    }
+
+    /// Writes the next state of a life, after a change.
+    async fn change(&self, name: &PartitionName, change: impl FnOnce(&mut RemoteState)) {
+        let (number, mut state) = self.files.newest_state(name).await.unwrap().unwrap_or_default();
+        change(&mut state);
+        assert!(self.files.create_state(name, number + 1, &state).await.unwrap());
+    }
+
+    /// Adds a segment of five records.
+    async fn upload(&self, name: &PartitionName, start: Offset) {
+        let object = name.segment(start, start + 5, 0);
+        let path = self.dir.path().join(&object);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, "").unwrap();
+        let (end, epochs) = (start + 5, vec![(0, start)]);
+        let segment =
+            RemoteSegment { object, start, end, bytes: 1, tail: 1, max_timestamp: 7, aborted_from: None, epochs };
+        self.change(name, |state| state.segments.push(segment)).await;
+    }
+
+    /// Applies retention, and returns how many objects it deletes.
+    async fn expire(&self, name: &PartitionName, log_start: Offset) -> usize {
+        let mut gone = Vec::new();
+        self.change(name, |state| gone = state.begin_at(log_start)).await;
+        self.files.release(name, &gone).await.unwrap()
+    }
+
+    async fn delete(&self, name: &PartitionName) {
+        while self.files.delete_life(&name.topic_folder()).await.unwrap() > 0 {}
+    }
+
+    async fn newest(&self) -> Result<Uuid, TopicsError> {
+        let topics = StoredTopics::list(self.dir.path().to_str().unwrap(), &Options::default(), None).await?;
+        Ok(topics.topic("flights").await?.unwrap().topic_id)
+    }
+}
+
+#[tokio::test]
+async fn the_last_user_of_an_object_deletes_it() {
+    let (world, one, fork) = (World::new(), life("one"), life("fork"));
+    for start in [0, 5, 10] {
+        world.upload(&one, start).await;
+    }
+    let (_, state) = world.files.adopt(&fork, &origin(&one, 12, true), true).await.unwrap();
+    assert_eq!(state.end(), Some(10));
+    assert_eq!(world.expire(&one, 5).await, 0);
+    assert_eq!(world.expire(&fork, 5).await, 1);
+    assert_eq!(world.newest().await.unwrap(), one.topic_id);
+    world.delete(&one).await;
+    assert_eq!(world.files.list("one").await.unwrap(), [state.segments[1].object.clone()]);
+    world.files.delete_cluster("fork").await.unwrap();
+    assert_eq!(std::fs::read_dir(world.dir.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_life_that_was_replaced_uses_nothing_unless_it_goes_on() {
+    for goes_on in [false, true] {
+        let (world, first, second) = (World::new(), life("one"), life("one"));
+        world.upload(&first, 0).await;
+        world.upload(&first, 5).await;
+        world.files.adopt(&second, &origin(&first, 10, false), false).await.unwrap();
+        if goes_on {
+            world.upload(&first, 10).await;
+        }
+        assert_eq!(world.expire(&second, 5).await, usize::from(!goes_on));
+        world.delete(&second).await;
+        assert_eq!(world.files.list("one").await.unwrap().is_empty(), !goes_on);
+    }
+}
+
+#[tokio::test]
+async fn two_lives_that_both_go_on_need_a_choice() {
+    let (world, first, second) = (World::new(), life("one"), life("two"));
+    world.upload(&first, 0).await;
+    world.files.adopt(&second, &origin(&first, 5, false), false).await.unwrap();
+    assert_eq!(world.newest().await.unwrap(), second.topic_id);
+    world.upload(&first, 5).await;
+    let error = world.newest().await.unwrap_err().to_string();
+    assert!(error.contains("one") && error.contains("two (restored from one)"), "{error}");
+}
