@@ -27,6 +27,7 @@ from selenium import webdriver
 from selenium.webdriver.common.by import By
 
 import strandline as sl
+from support.backups import TIERED, settings, tier
 from support.browser import Page, start_browser
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -142,6 +143,19 @@ def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> N
     page.click("queuer")
     page.see("2 waiting, 0 locked, 1 given up")
     assert page.rows("Partitions") == [["queued", "0", "1", "3", "2", "2", "0", "1", "0 ms"]]
+
+
+def test_a_topic_shows_its_remote_part_and_its_table(browser: webdriver.Chrome, tmp_path: Path) -> None:
+    with sl.Cluster(**settings(tmp_path)) as cluster, cluster.console() as console:
+        cluster.create_topic("tiered", config={**TIERED, "iceberg.mode": "key_value"})
+        with cluster.producer() as producer:
+            producer.send("tiered", "x" * 2_000)
+        tier(cluster)
+        cluster.clock.advance("5s")
+        page = Page(browser, console.url)
+        page.open()
+        page.click("tiered")
+        page.see("local, 2.1 kB remote", "Iceberg table topics.tiered, 5")
 
 
 def test_new_records_appear_in_the_live_view(page: Page, cluster: sl.Cluster) -> None:

@@ -1,0 +1,103 @@
+"""Stores, snapshots and transactions that a release has written are read completely.
+
+`more` has a data dir with remote segments, the store with a fork's folder in it, and a snapshot. `backups` has a
+snapshot of a tiered topic with three remote and two local records, its store with four later ones, and a snapshot
+through the protocol with a group that is ahead.
+"""
+
+import hashlib
+import json
+import shutil
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from support.backups import run, segments, settings, tier, work
+
+RELEASED = Path(__file__).parent.parent / "released" / "format-1-tiered"
+EXPECTED = json.loads((RELEASED / "expected.json").read_text())
+
+
+def unpack(name: str, folder: Path) -> None:
+    with tarfile.open(RELEASED / f"{name}.tar.gz") as archive:
+        archive.extractall(folder, filter="data")
+
+
+def read(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
+    return list(cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True))
+
+
+def digest(cluster: sl.Cluster, topic: str) -> list[Any]:
+    """Return the number of messages, and a hash of their contents."""
+    rows = [(message.offset, message.timestamp, message.key, message.value) for message in read(cluster, topic)]
+    return [len(rows), hashlib.sha256(repr(rows).encode()).hexdigest()]
+
+
+def test_remote_segments_are_read_and_restored(tmp_path: Path) -> None:
+    unpack("more", tmp_path)
+    store, expected = tmp_path / "store", EXPECTED["more"]
+    assert sl.open_log(store).topic("old").record_count == expected["old"][0]
+    with sl.Cluster(tmp_path / "data", **settings(store)) as cluster:
+        assert digest(cluster, "old") == expected["old"]
+        assert [offset for offset, _ in work(cluster, "jobs", len(expected["jobs left"]))] == expected["jobs left"]
+        cluster.clock.advance("31s")
+    with sl.Cluster(**settings(store)) as cluster:
+        run("topics", "restore", "--store", store, "-b", cluster.bootstrap_servers)
+        assert digest(cluster, "old") == expected["old"]
+
+
+def test_a_snapshot_is_verified_and_restored(tmp_path: Path) -> None:
+    unpack("more", tmp_path)
+    assert "is complete:" in run("verify", tmp_path / "snapshot.tar.zst").stdout
+    with sl.Cluster(from_snapshot=tmp_path / "snapshot.tar.zst") as cluster:
+        assert digest(cluster, "jobs") == EXPECTED["snapshot"]
+
+
+def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path: Path) -> None:
+    unpack("backups", tmp_path)
+    snapshot, store = tmp_path / "own.tar.zst", tmp_path / "store"
+    before, verified = segments(store), run("verify", snapshot)
+    assert "the offsets 0 to 2 of orders-0 are only in the object store" in verified.stderr
+    assert "complete" not in verified.stdout
+    assert "is complete together with the store" in run("verify", snapshot, "--store", store).stdout
+    assert (
+        "only in the object store" in run("restore", snapshot, tmp_path / "no", "--as-of", "9000d", check=False).stderr
+    )
+    assert not list((tmp_path / "no").iterdir())
+    run("restore", snapshot, tmp_path / "data")
+    with sl.Cluster(tmp_path / "data", **settings(store)) as cluster, cluster.fork() as fork:
+        for one in (fork, cluster):
+            with one.producer() as producer:
+                producer.send("orders", "x", key="new")
+            tier(one)
+            assert [message.key for message in read(one, "orders")] == [b"remote"] * 3 + [b"local"] * 2 + [b"new"]
+    assert before <= segments(store)
+    shutil.rmtree(store)
+    assert "lacks the offsets 0 to 2" in run("verify", snapshot, "--store", store, check=False).stderr
+
+
+def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Path) -> None:
+    unpack("backups", tmp_path)
+    with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst") as cluster:
+        assert [at.offset for at in cluster.admin().list_offsets("ahead").values()] == [3]
+        for _ in range(3):
+            with cluster.producer() as producer:
+                producer.send("ledger", "x", key="new")
+        assert [message.key for message in read(cluster, "ledger")] == [b"committed", b"plain", *[b"new"] * 3]
+
+
+@pytest.mark.parametrize("is_forked", [False, True])
+def test_transactions_users_and_groups_are_kept(tmp_path: Path, is_forked: bool) -> None:
+    unpack("rights", tmp_path)
+    expected = EXPECTED["rights"]
+    with sl.Cluster(tmp_path / "rights") as cluster, cluster.fork() as fork:
+        one = fork if is_forked else cluster
+        for isolation, (count, _) in expected["ledger"].items():
+            assert one.topic("ledger").scan(isolation=isolation).to_pyarrow().num_rows == count
+        assert len(one.admin().describe_users()) == len(expected["users"])
+        (group,) = one.admin().list_groups()
+        offsets = one.admin().list_offsets(group.group_id)
+        assert {f"{key.topic}-{key.partition}": at.offset for key, at in offsets.items()} == expected["group"]

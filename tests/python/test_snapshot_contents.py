@@ -1,0 +1,231 @@
+"""What a snapshot has of groups, transactions and producers, what `verify` finds, and which files a command touches."""
+
+from __future__ import annotations
+
+import json
+import struct
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import zstandard
+
+import strandline as sl
+from support.backups import iso, run, work
+
+
+@pytest.fixture
+def origin() -> Iterator[sl.Cluster]:
+    with sl.Cluster(clock="manual") as cluster:
+        yield cluster
+
+
+def send(cluster: sl.Cluster, *values: str, topic: str = "orders") -> None:
+    with cluster.producer() as producer:
+        for value in values:
+            producer.send(topic, value, key=value[0], timestamp=cluster.clock.timestamp).result()
+
+
+def values(cluster: sl.Cluster | sl.DataDir, topic: str = "orders") -> list[str]:
+    return list(cluster.topic(topic).scan(value="utf8").to_pyarrow()["value"].to_pylist())
+
+
+def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp_path: Path) -> None:
+    def meanwhile(_topic: str, key: bytes, value: bytes) -> tuple[bytes, bytes]:
+        send(origin, "later")
+        origin.admin().alter_offsets("billing", {("orders", 0): origin.topic("orders").latest_offsets()[0]})
+        return key, value
+
+    send(origin, "finished")
+    assert work(origin, "orders", 1) == [(0, b"finished")]
+    origin.admin().alter_configs(group="workers", set={"share.isolation.level": "read_committed"})
+    origin.admin().alter_offsets("billing", {("orders", 0): sl.types.CommittedOffset(1, metadata="mine")})
+    origin.admin().alter_offsets("ahead", {("orders", 0): 1_000})
+    origin.admin().alter_configs(all_brokers=True, set={"log.retention.ms": -1})
+    send(origin, "waiting")
+    origin.create_topic("ledger")
+    one, other = origin.producer(transactional_id="one"), origin.producer(transactional_id="other")
+    with one, other, other.transaction(), sl.connect(origin.bootstrap_servers) as client:
+        with one.transaction():
+            one.send("ledger", "committed").result()
+            other.send("ledger", "open").result()
+            one.send("ledger", "committed too").result()
+        client.snapshot(tmp_path / "backup", mask=meanwhile)
+    with sl.Cluster(from_snapshot=tmp_path / "backup") as copy, copy.producer() as producer:
+        assert producer.send("orders", "new").result().offset == 2
+        producer.send("ledger", "new").result()
+        assert values(copy, "ledger") == ["committed", "committed too", "new"]
+        assert values(copy) == ["finished", "waiting", "new"]
+        (billing,), (ahead,) = (copy.admin().list_offsets(group).values() for group in ("billing", "ahead"))
+        assert (billing.offset, billing.metadata, ahead.offset) == (1, "mine", 2)
+        assert copy.admin().describe_configs(group="workers")["share.isolation.level"].value == "read_committed"
+        assert copy.topic("orders").configs()["retention.ms"].value == "-1"
+        assert work(copy, "orders", 2) == [(1, b"waiting"), (2, b"new")]
+
+
+def test_leader_epochs_go_on_after_those_in_the_logs(tmp_path: Path) -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("orders", replication_factor=3)
+        leader = cluster.wait_leader("orders")
+        next(broker for broker in cluster.brokers if broker.id == leader).stop()
+        cluster.wait_leader("orders", not_in={leader})
+        with cluster.producer() as producer:
+            producer.send("orders", "old").result()
+        run("snapshot", tmp_path / "backup", "-b", cluster.bootstrap_servers)
+    with sl.Cluster(from_snapshot=tmp_path / "backup") as copy:
+        with copy.producer() as producer:
+            producer.send("orders", "new").result()
+        old, new = copy.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)
+        assert 0 < old.leader_epoch < new.leader_epoch
+
+
+def test_a_share_group_is_restored_as_of_a_moment(origin: sl.Cluster, tmp_path: Path) -> None:
+    send(origin, "finished")
+    work(origin, "orders", 1)
+    send(origin, "waiting")
+    origin.clock.advance("1m")
+    moment = origin.clock.timestamp
+    send(origin, "undone", "undone")
+    work(origin, "orders", 3)
+    origin.snapshot(tmp_path / "backup")
+    run("restore", tmp_path / "backup", tmp_path / "data", "--as-of", iso(moment))
+    with sl.Cluster(tmp_path / "data", clock="manual") as restored:
+        send(restored, "new")
+        assert work(restored, "orders", 2) == [(1, b"waiting"), (2, b"new")]
+
+
+def test_an_aborted_transaction_with_old_timestamps_stays_aborted(origin: sl.Cluster, tmp_path: Path) -> None:
+    with origin.producer(transactional_id="t") as producer:
+        with producer.transaction():
+            producer.send("orders", "committed", timestamp=1_000)
+        with producer.transaction() as transaction:
+            producer.send("orders", "aborted", timestamp=1_000).result()
+            origin.clock.advance("10s")
+            moment = origin.clock.timestamp
+            transaction.abort()
+    run("snapshot", tmp_path / "backup", "-b", origin.bootstrap_servers)
+    run("restore", tmp_path / "backup", tmp_path / "data", "--as-of", iso(moment))
+    assert values(sl.open_log(tmp_path / "data")) == ["committed"]
+
+
+def test_a_restore_names_the_topics_that_compaction_has_changed_since(origin: sl.Cluster, tmp_path: Path) -> None:
+    moments = []
+    for topic in ("changed", "whole"):
+        origin.create_topic(topic, cleanup_policy="compact", segment_ms=60_000, min_cleanable_dirty_ratio=0.01)
+    for changed, whole in (("ab", "ab"), ("a", "c"), ("z", "z")):
+        send(origin, *changed, topic="changed")
+        send(origin, *whole, topic="whole")
+        origin.clock.advance("10m")
+        moments.append(origin.clock.timestamp)
+    origin.snapshot(tmp_path / "own")
+    run("snapshot", tmp_path / "fetched", "-b", origin.bootstrap_servers)
+    for kind in ("own", "fetched"):
+        notes = run("restore", tmp_path / kind, tmp_path / f"{kind}-data", "--as-of", iso(moments[0])).stderr
+        assert "topic changed may lack records of that time: compaction" in notes
+        assert "topic whole" not in notes
+
+
+def test_verify_finds_what_no_crc_of_a_batch_covers(origin: sl.Cluster, tmp_path: Path) -> None:
+    origin.create_topic("orders", segment_bytes=1 << 20)
+    send(origin, *["x" * 300_000] * 5)
+    backup = tmp_path / "backup"
+    origin.snapshot(backup)
+    segment = min(backup.glob("orders-0/*.log"))
+    last = 2 * (12 + struct.unpack_from(">i", segment.read_bytes(), 8)[0])
+    manifest = backup / "snapshot.json"
+    digit = manifest.read_text().index('"taken": ') + 12
+    # The offset and the leader epoch of the last batch, an index, and the list.
+    for path, at in ((segment, last + 5), (segment, last + 15), (segment.with_suffix(".index"), 3), (manifest, digit)):
+        whole = path.read_bytes()
+        path.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :])
+        assert f"{path}: " in run("verify", backup, check=False).stderr
+        path.write_bytes(whole)
+    (backup / "README").touch()
+    run("verify", backup)
+    (backup / "orders-0" / "00000000000000000099.log").touch()
+    assert "99.log: the file was added" in run("restore", backup, tmp_path / "data", check=False).stderr
+
+
+def test_no_file_of_the_user_is_touched(origin: sl.Cluster, tmp_path: Path) -> None:
+    send(origin, "saved")
+    beside = ["backup.old/notes", "backup.part/notes", "data.unpacked/notes", "one.tar.zst.unpacked/notes"]
+    own = [*beside, "one.tar.zst.packed", "one.tar.zst.part", "mine.tar.zst", "mine/snapshot.json"]
+    for name in own:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("mine")
+    for name in ("backup", "one.tar.zst") * 2:
+        origin.snapshot(tmp_path / name)
+    run("verify", tmp_path / "one.tar.zst")
+    run("restore", tmp_path / "one.tar.zst", tmp_path / "data")
+    own.append("backup/orders-0/notes")
+    (tmp_path / own[-1]).write_text("mine")
+    for name in ("mine.tar.zst", "mine", "backup"):
+        with pytest.raises(sl.errors.KafkaStorageError, match="a snapshot needs a new path"):
+            origin.snapshot(tmp_path / name)
+    assert [(tmp_path / name).read_text() for name in own] == ["mine"] * len(own)
+    assert not list(tmp_path.glob("**/.strandline-*"))
+
+
+def test_an_archive_of_tar_is_read(origin: sl.Cluster, tmp_path: Path) -> None:
+    send(origin, "saved")
+    origin.snapshot(tmp_path / "backup")
+    packed = subprocess.run(["tar", "-c", "-f", "-", "-C", tmp_path / "backup", "."], capture_output=True, check=True)
+    (tmp_path / "backup.tar.zst").write_bytes(zstandard.compress(packed.stdout))
+    with sl.Cluster(from_snapshot=tmp_path / "backup.tar.zst") as copy:
+        assert values(copy) == ["saved"]
+    # The unpacked files stay for a scan that outlives its topic.
+    scan = sl.open_log(tmp_path / "backup.tar.zst").topic("orders").scan()
+    assert scan.to_pyarrow().num_rows == 1
+
+
+def test_a_mask_changes_only_what_it_names(origin: sl.Cluster, tmp_path: Path) -> None:
+    texts = ['{"total": 1.10, "id": 123456789012345678901234567890,  "card": %s}', '{"other": [1e999, "\\u00e9"]}']
+    send(origin, texts[0] % 42, texts[1])
+    send(origin, "a schema", topic="_schemas")
+    run("snapshot", tmp_path / "backup", "--mask", "card,key", "-b", origin.bootstrap_servers)
+    backup = sl.open_log(tmp_path / "backup")
+    assert values(backup) == [texts[0] % 0, texts[1]]
+    assert backup.topic("_schemas").scan().to_pyarrow()["key"].to_pylist() == [b"a"]
+
+
+def test_a_difference_names_its_parts(origin: sl.Cluster) -> None:
+    def found(**options: object) -> list[tuple[object, ...]]:
+        return list(here.diff(origin, **options).to_polars().select("offset", "name", "here", "there").rows())
+
+    origin.create_topic("orders", partitions=2, retention_ms=-1)
+    records = [
+        ({}, {"timestamp": 2}),
+        ({"headers": {"trace": "1"}}, {}),
+        ({"key": b"\xfe"}, {"key": b"\xff"}),
+        ({"value": json.dumps({"n": 1, "at": {"id": 7}})}, {"value": '{"n":1,"at":{}}', "timestamp": 2}),
+    ]
+    with origin.fork() as here, here.producer() as ours, origin.producer() as theirs:
+        for number, pair in enumerate(records):
+            for producer, own in zip((ours, theirs), pair, strict=True):
+                record = {"value": "same", "key": str(number), "timestamp": 1, "partition": 0, **own}
+                producer.send("orders", **record).result()
+        assert found() == [
+            (0, "timestamp", "1", "2"),
+            (1, "header:trace", "1", None),
+            (2, "key", "\\xfe", "\\xff"),
+            (3, "value, timestamp", '{"n": 1, "at": {"id": 7}}', '{"n":1,"at":{}}'),
+        ]
+        ignored = ["timestamp", "header:trace", "at.id"]
+        assert found(ignore=[*ignored, "key"]) == []
+        here.admin().delete_records({("orders", 0): 4})
+        origin.admin().delete_records({("orders", 0): 4})
+        with here.producer(transactional_id="t") as shifted, shifted.transaction() as transaction:
+            shifted.send("orders", "aborted", partition=0).result()
+            transaction.abort()
+        for producer in (ours, theirs):
+            producer.send("orders", "same", key="a", timestamp=1, partition=0).result()
+        while here.admin().list_transactions(["PrepareAbort"]):
+            pass
+        assert (len(found()), found(ignore=["offset"])) == (2, [])
+        ours.send("orders", "1", key="b", timestamp=1, partition=0).result()
+        theirs.send("orders", "only there", key="c", timestamp=1, partition=1).result()
+        theirs.send("orders", "2", key="b", timestamp=1, partition=1).result()
+        assert [row[1:] for row in found(by="key")] == [("value", "1", "2"), (None, None, "only there")]
+        with pytest.raises(ValueError, match='it must be "offset" or "key"'):
+            found(by="time")
