@@ -1,15 +1,20 @@
 //! One HTTP request: for a token endpoint, for the keys that tokens are signed with, and for a schema registry.
 //!
-//! It is HTTP/1.1 with one request a connection, without redirects and proxies.
+//! It is HTTP/1.1 with one request a connection, by hyper over the caller's transport. The caller follows redirects.
 
 use std::fmt::Write;
-use std::io;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1;
+use hyper::header::PROXY_AUTHORIZATION;
+use hyper::{HeaderMap, Request};
+use hyper_util::rt::TokioIo;
 
-use super::problem;
 use super::tls::TlsClient;
-use crate::common::transport::SharedTransport;
+use super::{Secret, problem};
+use crate::common::transport::{BoxStream, SharedTransport, Stream};
 
 /// The largest response of a token endpoint.
 const LARGEST: usize = 1 << 20;
@@ -48,6 +53,21 @@ impl Url {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
         is_plain.then(|| Url { is_secure, host: host.to_owned(), port, path })
     }
+
+    /// Returns `host:port`, with brackets around an IPv6 address.
+    pub fn authority(&self) -> String {
+        let Url { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+/// An HTTP proxy.
+#[derive(Debug, Clone)]
+pub struct Proxy {
+    /// Its address.
+    pub url: Url,
+    /// The value of the header `proxy-authorization`, if it requires one.
+    pub authorization: Option<Secret>,
 }
 
 /// A response.
@@ -97,80 +117,116 @@ pub async fn exchange(
     headers: &[(&str, String)],
     content: Content<'_>,
 ) -> Result<Response, String> {
-    let at = format!("{}:{}", url.host, url.port);
-    let fail = |problem: String| format!("{at}: {problem}");
-    let mut stream = transport.connect(&url.host, url.port).await.map_err(|cause| fail(cause.to_string()))?;
-    if url.is_secure {
-        let tls = tls.ok_or_else(|| fail("it needs TLS".to_owned()))?;
-        let handshake = tls.connect(stream, &url.host).await;
-        stream = handshake.map_err(|cause| fail(problem::explain(&cause, &url.host)))?;
-    }
-    let mut request = format!("{} {} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n", content.method, url.path);
-    // Writing to a String cannot fail.
-    for (name, value) in headers {
-        let _ = write!(request, "{name}: {value}\r\n");
-    }
-    if let Some((kind, body)) = content.body {
-        let _ = write!(request, "content-type: {kind}\r\ncontent-length: {}\r\n", body.len());
-    }
-    request.push_str("\r\n");
-    let exchange = async {
-        stream.write_all(request.as_bytes()).await?;
-        stream.write_all(content.body.map_or(&[][..], |(_, body)| body)).await?;
-        stream.flush().await?;
-        let mut bytes = Vec::new();
-        loop {
-            let ended = stream.read_buf(&mut bytes).await? == 0;
-            if let Some(response) = parse(&bytes, ended, content.largest)? {
-                return Ok(response);
-            }
-            if ended || bytes.len() > content.largest {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "its response is cut short or too large"));
-            }
-        }
-    };
-    exchange.await.map_err(|cause: io::Error| fail(cause.to_string()))
+    exchange_through(None, transport, tls, url, headers, content).await.map(|(response, _)| response)
 }
 
-/// Returns the response if these bytes are a complete one.
-fn parse(bytes: &[u8], ended: bool, largest: usize) -> io::Result<Option<Response>> {
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "its response is not HTTP");
-    let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
-    let (head, body) = (String::from_utf8_lossy(&bytes[..end]), &bytes[end + 4..]);
-    let mut lines = head.split("\r\n");
-    let first = lines.next().unwrap_or_default();
-    let status = first.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
-    let status = status.ok_or_else(invalid)?;
-    let header = |wanted: &str| {
-        let mut pairs = head.split("\r\n").skip(1).filter_map(|line| line.split_once(':'));
-        pairs.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim().to_ascii_lowercase())
+/// Sends a request, through a proxy if there is one, and returns the response with its headers. A request with TLS goes
+/// through a tunnel.
+///
+/// # Errors
+/// A sentence about the server; the response may still have any status.
+pub async fn exchange_through(
+    proxy: Option<&Proxy>,
+    transport: &SharedTransport,
+    tls: Option<&TlsClient>,
+    url: &Url,
+    headers: &[(&str, String)],
+    content: Content<'_>,
+) -> Result<(Response, HeaderMap), String> {
+    let at = url.authority();
+    let fail = |problem: String| match proxy {
+        Some(proxy) => format!("{at}, through the proxy {}: {problem}", proxy.url.authority()),
+        None => format!("{at}: {problem}"),
     };
-    let body = if header("transfer-encoding").is_some_and(|value| value.ends_with("chunked")) {
-        unchunk(body, largest).ok_or_else(invalid)?
-    } else if let Some(length) = header("content-length") {
-        let length: usize = length.parse().map_err(|_| invalid())?;
-        body.get(..length).map(<[u8]>::to_vec)
+    let first = proxy.map_or(url, |proxy| &proxy.url);
+    let stream = transport.connect(&first.host, first.port).await.map_err(|cause| fail(cause.to_string()))?;
+    let mut stream = secured(stream, tls, first).await.map_err(fail)?;
+    let mut request = Request::builder().method(content.method).header("host", &at).header("connection", "close");
+    let authorization = proxy.and_then(|proxy| proxy.authorization.as_ref());
+    if proxy.is_some() && !url.is_secure {
+        request = request.uri(format!("http://{at}{}", url.path));
+        request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
     } else {
-        ended.then(|| body.to_vec())
-    };
-    Ok(body.map(|body| Response { status, body }))
+        request = request.uri(&url.path);
+    }
+    if proxy.is_some() && url.is_secure {
+        stream = secured(tunnel(stream, &at, authorization).await.map_err(fail)?, tls, url).await.map_err(fail)?;
+    }
+    let kind = content.body.map(|(kind, _)| ("content-type", kind));
+    for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
+        request = request.header(name, value);
+    }
+    let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
+    let request = request.body(body).map_err(|error| fail(explained(&error)))?;
+    round_trip(stream, request, content.largest).await.map_err(fail)
 }
 
-/// Returns the content of a chunked body: `Some(None)` if it is not complete yet, `None` if it is invalid.
-fn unchunk(mut rest: &[u8], largest: usize) -> Option<Option<Vec<u8>>> {
-    let mut body = Vec::new();
-    loop {
-        let Some(end) = rest.windows(2).position(|window| window == b"\r\n") else { return Some(None) };
-        let size = std::str::from_utf8(&rest[..end]).ok()?;
-        let size = usize::from_str_radix(size.split(';').next()?.trim(), 16).ok().filter(|size| *size <= largest)?;
-        if size == 0 {
-            return Some(Some(body));
-        }
-        rest = &rest[end + 2..];
-        let Some(chunk) = rest.get(..size + 2) else { return Some(None) };
-        body.extend_from_slice(&chunk[..size]);
-        rest = &rest[size + 2..];
+/// Returns the connection with TLS if the URL needs it.
+async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &Url) -> Result<BoxStream, String> {
+    match (url.is_secure, tls) {
+        (false, _) => Ok(stream),
+        (true, None) => Err("it needs TLS".to_owned()),
+        (true, Some(tls)) => tls.connect(stream, &url.host).await.map_err(|cause| problem::explain(&cause, &url.host)),
     }
+}
+
+/// A pending result. Unless it is boxed for any type of stream, the compiler cannot prove that it is `Send`.
+type Pending<T> = BoxFuture<'static, Result<T, String>>;
+
+/// Returns the response to a request, with at most `largest` bytes.
+fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize) -> Pending<(Response, HeaderMap)> {
+    Box::pin(async move {
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+        let receiving = async move {
+            let (head, mut frames) =
+                sender.send_request(request).await.map_err(|error| explained(&error))?.into_parts();
+            let mut body = Vec::new();
+            while let Some(frame) = frames.frame().await {
+                body.extend_from_slice(&frame.map_err(|error| explained(&error))?.into_data().unwrap_or_default());
+                if body.len() > largest {
+                    return Err(format!("its response has more than {largest} bytes"));
+                }
+            }
+            Ok((Response { status: head.status.as_u16(), body }, head.headers))
+        };
+        beside(connection, receiving).await
+    })
+}
+
+/// Returns a connection to `at` through the proxy at the other end of `stream`.
+fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> Pending<BoxStream> {
+    let request = Request::connect(at).header("host", at);
+    let request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
+    let request = request.body(Full::new(Bytes::new())).map_err(|error| explained(&error));
+    Box::pin(async move {
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+        let opening = async move {
+            let response = sender.send_request(request?).await.map_err(|error| explained(&error))?;
+            if !response.status().is_success() {
+                return Err(format!("it refuses the tunnel with HTTP status {}", response.status().as_u16()));
+            }
+            let upgraded = hyper::upgrade::on(response).await.map_err(|error| explained(&error))?;
+            Ok(Box::new(TokioIo::new(upgraded)) as BoxStream)
+        };
+        beside(connection.with_upgrades(), opening).await
+    })
+}
+
+/// Drives a connection until `work` is done. If the connection fails, so does the work, with the reason.
+async fn beside<T>(connection: impl Future, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    tokio::select! {
+        done = &mut work => return done,
+        _ = connection => {}
+    }
+    work.await
+}
+
+/// Returns an error with its cause.
+fn explained(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 /// Encodes a text for a form.
@@ -202,16 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn a_response_ends_by_its_length_its_chunks_or_the_connection() {
-        let body = |text: &str, ended| parse(text.as_bytes(), ended, LARGEST).unwrap().map(|response| response.body);
-        let ok = "HTTP/1.1 200 OK\r\n";
-        assert_eq!(body(&format!("{ok}Content-Length: 2\r\n\r\nabc"), false), Some(b"ab".to_vec()));
-        assert_eq!(body(&format!("{ok}Content-Length: 4\r\n\r\nabc"), false), None);
-        assert_eq!(body(&format!("{ok}\r\nabc"), true), Some(b"abc".to_vec()));
-        let chunked = format!("{ok}Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1;x\r\nc\r\n0\r\n\r\n");
-        assert_eq!(body(&chunked, false), Some(b"abc".to_vec()));
-        assert_eq!(body(&chunked[..chunked.len() - 6], false), None);
-        assert!(parse(b"SSH-2.0\r\n\r\n", true, LARGEST).is_err());
+    fn an_ipv6_address_has_brackets_before_its_port() {
+        assert_eq!(Url::parse("http://[::1]:8080").unwrap().authority(), "[::1]:8080");
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl TokenSource for Endpoint {
 }
 
 /// Reads the answer of a token endpoint.
-fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result<Token, TokenError> {
+pub(crate) fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result<Token, TokenError> {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !matches!(response.status, 200 | 201) {
         let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
