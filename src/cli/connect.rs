@@ -73,7 +73,9 @@ impl Connect {
             let (key, value) = pair("-X", config.reveal())?;
             pairs.push((key.to_owned(), value.to_owned()));
         }
-        Settings::of(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))
+        let settings = Settings::of(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
+        settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
+        Ok(settings)
     }
 
     /// Returns the configs in the file of --command-config.

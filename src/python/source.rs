@@ -71,6 +71,7 @@ impl Source {
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
         let admin = Admin::new(doors(&clock, &tokens)?, &values).map_err(errors::client)?;
         let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
+        warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry =
             settings.map(|settings| Arc::new(RegistryClient::new(settings, Tcp::shared(), SystemClock::shared())));
         let (clients, consoles, store) = (Registry::default(), Mutex::default(), store_logs::of_client(&config)?);

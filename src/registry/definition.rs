@@ -140,7 +140,7 @@ impl Definition {
         &self,
         resolve: impl FnOnce() -> Result<Vec<(String, Arc<Definition>)>, String>,
     ) -> Result<Arc<Parsed>, String> {
-        let parse = || Parsed::of(self.kind, &self.text, &resolve()?).map(Arc::new);
+        let parse = || Parsed::read(self.kind, &self.text, &resolve()?).map(Arc::new);
         self.parsed.get_or_init(parse).clone()
     }
 
@@ -183,19 +183,41 @@ pub enum Parsed {
 }
 
 impl Parsed {
-    /// Parses a schema with those that it refers to.
+    /// Parses a new schema with those that it refers to.
     ///
     /// # Errors
     /// Why it is no schema.
     pub fn of(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<Parsed, String> {
+        let parsed = Parsed::read(kind, text, references)?;
+        parsed.check()?;
+        Ok(parsed)
+    }
+
+    /// Checks the rules for new schemas that decoding does not need.
+    ///
+    /// # Errors
+    /// The rule that the schema breaks.
+    pub fn check(&self) -> Result<(), String> {
+        match self {
+            Parsed::Avro(schema) => schema.check(),
+            Parsed::Json(schema) => schema.check(),
+            Parsed::Protobuf(_) => Ok(()),
+        }
+    }
+
+    /// Parses a schema that a registry has, which may break the rules for new ones.
+    ///
+    /// # Errors
+    /// Why values cannot be decoded with it.
+    pub fn read(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<Parsed, String> {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
         match kind {
             SchemaType::Avro => {
                 let texts: Vec<&str> = named.iter().map(|(_, text)| *text).collect();
-                AvroSchema::parse(text, &texts).map(Parsed::Avro)
+                AvroSchema::read(text, &texts).map(Parsed::Avro)
             }
-            SchemaType::Json => JsonSchema::parse(text, &named).map(Parsed::Json),
+            SchemaType::Json => JsonSchema::read(text, &named).map(Parsed::Json),
             SchemaType::Protobuf => ProtoSchema::parse(text, &named).map(Parsed::Protobuf),
         }
     }
@@ -224,7 +246,9 @@ impl Parsed {
         match (self, other) {
             (Parsed::Avro(one), Parsed::Avro(other)) => one.resolved_text() == other.resolved_text(),
             (Parsed::Json(one), Parsed::Json(other)) => one.root().value == other.root().value,
-            (Parsed::Protobuf(one), Parsed::Protobuf(other)) => one.descriptor() == other.descriptor(),
+            (Parsed::Protobuf(one), Parsed::Protobuf(other)) => {
+                one.descriptor() == other.descriptor() && one.custom_options() == other.custom_options()
+            }
             _ => false,
         }
     }

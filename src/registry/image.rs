@@ -204,18 +204,42 @@ impl Image {
         around(subject).iter().find_map(|scope| self.own_mode(scope)).unwrap_or(Mode::ReadWrite)
     }
 
+    /// Returns the context in which an id is meant. Ids count in each context, so the subject decides: first its own
+    /// context, then others with a subject of this name and this id, then the id alone.
+    pub(super) fn context_of<'a>(&'a self, id: i32, hint: &'a Subject) -> Option<&'a str> {
+        let has_version = |context: &&str| {
+            let subject = Subject { context: (*context).to_owned(), name: hint.name.clone() };
+            self.versions(&subject).any(|(_, version)| version.id == id)
+        };
+        let own = hint.context.as_str();
+        let has_id = |context: &&str| self.by_id(context, id).is_some();
+        // A request that names a context means that one.
+        let named = Some(own).filter(|own| has_version(own) || *own != DEFAULT_CONTEXT && has_id(own));
+        let found = named.or_else(|| self.contexts.keys().map(String::as_str).find(has_version));
+        found.or_else(|| Some(DEFAULT_CONTEXT).filter(has_id))
+    }
+
     /// Returns a schema with its id, parsed. An id means that of the default context, if it has one.
     ///
     /// # Errors
     /// 40403 if there is no such schema, 42201 if it cannot be parsed.
     pub fn schema(&self, key: &SchemaKey) -> Result<(i32, Arc<Parsed>), Problem> {
+        self.schema_of(key, "")
+    }
+
+    /// Returns a schema like [`Image::schema`], from the context in which this subject has it.
+    ///
+    /// # Errors
+    /// The errors of [`Image::schema`].
+    pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<Parsed>), Problem> {
+        let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
-            SchemaKey::Id(id) => self
-                .contexts
-                .keys()
-                .map(|context| (context, *id))
-                .find(|(context, id)| self.by_id(context, *id).is_some()),
-            SchemaKey::Guid(hash) => self.by_hash(hash).next(),
+            SchemaKey::Id(id) => {
+                let any =
+                    || self.contexts.keys().map(String::as_str).find(|context| self.by_id(context, *id).is_some());
+                self.context_of(*id, &hint).or_else(any).map(|context| (context, *id))
+            }
+            SchemaKey::Guid(hash) => self.by_hash(hash).next().map(|(context, id)| (context.as_str(), id)),
         };
         let found = found.and_then(|(context, id)| Some((context, id, self.by_id(context, id)?)));
         let (context, id, definition) = found.ok_or_else(|| Problem::new(40403, format!("{key} not found")))?;
@@ -227,7 +251,7 @@ impl Image {
     pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<Parsed>), Problem>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live(&subject).next_back()?;
-        Some(self.schema(&SchemaKey::Id(version.id)))
+        Some(self.schema_of(&SchemaKey::Id(version.id), &subject.to_string()))
     }
 
     /// Returns the parsed schema of a definition in this subject.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::definition::{Definition, SchemaType};
+use super::definition::{Definition, Parsed, SchemaType};
 use super::difference::{Difference, Roles};
 use super::image::{Image, Version, referred};
 use super::levels::Level;
@@ -14,6 +14,8 @@ use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// The largest number of schemas in one list.
 const MOST_SCHEMAS: usize = 1000;
+/// The largest number of differences that a response names.
+const MOST_DIFFERENCES: usize = 1000;
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq)]
@@ -91,6 +93,14 @@ impl Image {
                 answer.insert("schemaType".to_owned(), definition.kind.name().into());
                 answer.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
                 answer.insert("guid".to_owned(), definition.guid().into());
+                let mut definition = (*definition).clone();
+                if context != hint.subject.context {
+                    // The client would look for the references in the context of its request.
+                    for reference in &mut definition.references {
+                        let subject = Subject::parse(&reference.subject, &context);
+                        reference.subject = format!(":{}:{}", subject.context, subject.name);
+                    }
+                }
                 definition.describe(&mut answer);
                 if hint.with_max_id {
                     answer.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
@@ -231,31 +241,18 @@ impl Image {
         Ok(Answer::Json(self.described(subject, number, version, &shown.format)))
     }
 
-    /// Returns the schema with an id: in the subject, then in its context, then in all others.
+    /// Returns the schema with an id, and its context.
     fn find(&self, id: i32, hint: &Hint) -> Result<(String, std::sync::Arc<Definition>), Problem> {
-        let context = &hint.subject.context;
-        // Only the context of the subject matters: an id means the same schema in all subjects of one.
-        let is_elsewhere = |known: &&String| {
-            let subject = Subject { context: (*known).clone(), name: hint.subject.name.clone() };
-            !hint.subject.is_context() && self.versions(&subject).any(|(_, version)| version.id == id)
-        };
-        let found = self.by_id(context, id).map(|found| (context, found));
-        let found = found.or_else(|| {
-            let context = self.contexts.keys().find(is_elsewhere)?;
-            Some((context, self.by_id(context, id)?))
-        });
-        let found = found.or_else(|| {
-            let default = DEFAULT_CONTEXT.to_owned();
-            self.contexts.get_key_value(&default).and_then(|(context, _)| Some((context, self.by_id(context, id)?)))
-        });
-        found.map(|(context, found)| (context.clone(), found.clone())).ok_or_else(|| Problem::no_schema(id))
+        let context = self.context_of(id, &hint.subject);
+        let found = context.and_then(|context| Some((context.to_owned(), self.by_id(context, id)?.clone())));
+        found.ok_or_else(|| Problem::no_schema(id))
     }
 
     /// Returns the subjects and versions with an id.
     fn with_id(&self, id: i32, hint: &Hint) -> Result<Vec<(String, i32)>, Problem> {
         let (context, _) = self.find(id, hint)?;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
-            let wanted = hint.subject.is_context() || *subject == hint.subject;
+            let wanted = hint.subject.is_context() || subject.name == hint.subject.name;
             let found = versions
                 .iter()
                 .filter(move |(_, version)| wanted && version.id == id && (hint.shown.deleted || !version.is_deleted));
@@ -302,8 +299,9 @@ impl Image {
         &self,
         subject: &Subject,
         posted: &Posted,
-        deleted: bool,
+        is_lookup: bool,
     ) -> Result<Option<(i32, &Version)>, Problem> {
+        let deleted = is_lookup && posted.shown.deleted;
         let wanted = self.prepared(subject, posted)?;
         let hash = wanted.hash();
         let known = || self.versions(subject).rev().filter(|(_, version)| deleted || !version.is_deleted);
@@ -311,13 +309,25 @@ impl Image {
             return Ok(Some(found));
         }
         let parsed = self.parsed(&wanted, subject).map_err(|problem| invalid(&wanted, &problem))?;
+        // A descriptor lacks most custom options.
+        let is_same = |known: &Parsed| match (known, &*parsed) {
+            (Parsed::Protobuf(known), Parsed::Protobuf(own)) if is_lookup && posted.definition.is_descriptor() => {
+                known.descriptor_of_text() == own.descriptor_of_text()
+            }
+            (Parsed::Protobuf(known), Parsed::Protobuf(own))
+                if posted.definition.is_descriptor() && own.custom_options().is_empty() =>
+            {
+                known.descriptor() == own.descriptor()
+            }
+            _ => known.is_same(&parsed),
+        };
         Ok(known().find(|(_, version)| {
             let definition = &version.definition;
             let has_same = (definition.references == wanted.references || wanted.references.is_empty())
                 && definition.metadata == wanted.metadata
                 && definition.rule_set == wanted.rule_set
                 && definition.kind == wanted.kind;
-            has_same && self.parsed(definition, subject).is_ok_and(|known| known.is_same(&parsed))
+            has_same && self.parsed(definition, subject).is_ok_and(|known| is_same(&known))
         }))
     }
 
@@ -347,17 +357,33 @@ impl Image {
         Ok(definition)
     }
 
+    /// Returns a posted schema as it would be stored, if it keeps the rules for new schemas.
+    ///
+    /// # Errors
+    /// 42201.
+    pub(super) fn checked(&self, subject: &Subject, posted: &Posted) -> Result<Definition, Problem> {
+        let mut definition = self.prepared(subject, posted)?;
+        // Readers get the stored text, not the posted one.
+        definition.parsed.take();
+        let checked = self.parsed(&definition, subject).and_then(|parsed| parsed.check());
+        checked.map_err(|problem| invalid(&definition, &problem))?;
+        Ok(definition)
+    }
+
     fn lookup(&self, subject: &Subject, posted: &Posted) -> Result<Answer, Problem> {
         if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.shown.deleted) {
             return Err(Problem::no_subject(subject));
         }
-        let found = self.equal(subject, posted, posted.shown.deleted)?;
+        let found = self.equal(subject, posted, true)?;
+        if found.is_none() {
+            self.checked(subject, posted)?;
+        }
         let (number, version) = found.ok_or_else(|| Problem::new(40403, "Schema not found"))?;
         Ok(Answer::Json(self.described(subject, number, version, &posted.shown.format)))
     }
 
     fn check(&self, subject: &Subject, version: Option<Number>, posted: &Posted) -> Result<Answer, Problem> {
-        let definition = self.prepared(subject, posted)?;
+        let definition = self.checked(subject, posted)?;
         let level = self.level(subject);
         let latest = || self.live(subject).next_back().into_iter().collect::<Vec<_>>();
         let versions = match version {
@@ -393,8 +419,8 @@ impl Image {
                 Problem::new(42201, format!("version {number} of subject {subject} is no schema: {problem}"))
             })?;
             let mut add = |found: Vec<Difference>| {
-                messages
-                    .extend(found.into_iter().map(|one| format!("{} ({} at {})", one.sentence, one.code, one.path)));
+                let found = found.into_iter().take(MOST_DIFFERENCES);
+                messages.extend(found.map(|one| format!("{} ({} at {})", one.sentence, one.code, one.path)));
             };
             if level.backward {
                 add(new.differences(&old, Roles { old: &name, new_reads: true }, is_lenient));

@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::image::Image;
+use super::image::{Image, referred};
 use super::levels::{self, Mode};
 use super::problem::Problem;
 use super::read::Answer;
@@ -121,7 +121,7 @@ impl Image {
             (_, Some(_)) => return Err(Problem::forbidden_by_mode(format!("Subject {subject} is not in import mode"))),
             _ => {}
         }
-        let definition = self.prepared(subject, posted)?;
+        let definition = self.checked(subject, posted)?;
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         if let Some(version) = posted.version.filter(|version| *version != last + 1) {
             let sentence = format!("version is {version}: the next version of subject {subject} is {}", last + 1);
@@ -210,16 +210,31 @@ impl Image {
                 Err(Problem::new(40404, sentence))
             }
             (_, true, true) => {
+                self.check_unreferenced(subject, true)?;
                 let mut records = self.removal(subject, &all);
                 records.extend(self.settings_of(subject));
                 Ok(Decision { records, answer: Answer::Json(all.into()) })
             }
             (Some(last), false, false) => {
+                self.check_unreferenced(subject, false)?;
                 let mut records = vec![Record::DeleteSubject(subject.to_string(), *last)];
                 records.extend(self.settings_of(subject));
                 Ok(Decision { records, answer: Answer::Json(live.into()) })
             }
         }
+    }
+
+    /// Returns an error if another subject refers to this one. The records of a deleted version can still be read, so it
+    /// counts for a permanent deletion.
+    fn check_unreferenced(&self, subject: &Subject, permanent: bool) -> Result<(), Problem> {
+        for (other, versions) in self.subjects.iter().filter(|(other, _)| *other != subject) {
+            let versions = versions.values().filter(|version| permanent || !version.is_deleted);
+            let mut targets = versions.flat_map(|version| &version.definition.references).map(|it| referred(it, other));
+            if let Some((_, number)) = targets.find(|(target, _)| target == subject) {
+                return Err(referenced(subject, number));
+            }
+        }
+        Ok(())
     }
 
     fn removal(&self, subject: &Subject, versions: &[i32]) -> Vec<Record> {
@@ -249,10 +264,7 @@ impl Image {
             _ => {}
         }
         if self.is_referenced(subject, number) {
-            let sentence = format!(
-                "One or more references exist to the schema {{magic=1,keytype=SCHEMA,subject={subject},version={number}}}."
-            );
-            return Err(Problem::new(42206, sentence));
+            return Err(referenced(subject, number));
         }
         let records = if permanent {
             let mut records = self.removal(subject, &[number]);
@@ -288,6 +300,11 @@ impl Image {
         records.push(Record::Mode(name(scope), Some(mode.name().to_owned())));
         Ok(Decision { records, answer: Answer::Json(json!({"mode": mode.name()})) })
     }
+}
+
+fn referenced(subject: &Subject, number: i32) -> Problem {
+    let key = format!("{{magic=1,keytype=SCHEMA,subject={subject},version={number}}}");
+    Problem::new(42206, format!("One or more references exist to the schema {key}."))
 }
 
 /// Returns the subject of a record; the default context has none.

@@ -60,9 +60,14 @@ impl SchemaRegistry {
             self.catch_up(&partition).await?;
             let (content, operation, end) = (self.content.clone(), operation.clone(), partition.log_end_offset());
             let deciding = self.node.shutdown.blocking(move || content.read(|image| image.decide(&operation)));
-            let decision = match deciding.await.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)? {
-                Ok(decision) => decision,
-                Err(problem) => return Ok(Err(problem)),
+            let decision = match deciding.await {
+                Some(Ok(decision)) => decision,
+                Some(Err(problem)) => return Ok(Err(problem)),
+                None if self.node.shutdown.has_begun() => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                // Another attempt would panic too.
+                None => {
+                    return Ok(Err(Problem::new(50001, "the registry failed on this request: see the broker's log")));
+                }
             };
             if decision.records.is_empty() {
                 return Ok(Ok(decision.answer));

@@ -28,8 +28,8 @@ enum Needed<'a> {
     Nothing,
     /// On the topic of a subject, or on the cluster for a whole context.
     On(Permission, &'a Subject),
-    /// Describe on the topic of one subject with this id, in a context.
-    OfSchema(&'a str, i32),
+    /// Describe on the topic of one subject with this id, in the context that the subject leads to.
+    OfSchema(&'a Subject, i32),
     /// Describe on the topic of one subject with this schema.
     OfGuid(String),
 }
@@ -56,7 +56,7 @@ fn needed(operation: &Operation) -> Needed<'_> {
         Operation::ById(id, hint)
         | Operation::TextById(id, hint)
         | Operation::SubjectsById(id, hint)
-        | Operation::VersionsById(id, hint) => Needed::OfSchema(&hint.subject.context, *id),
+        | Operation::VersionsById(id, hint) => Needed::OfSchema(&hint.subject, *id),
         Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => Needed::OfGuid(definition::guid(hash)),
         _ => Needed::Nothing,
     }
@@ -78,8 +78,11 @@ impl SchemaRegistry {
             Needed::Nothing => return Ok(()),
             Needed::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
             Needed::On(permission, subject) => (permission, subject.to_string()),
-            Needed::OfSchema(context, id) => {
-                if self.may_see(client, context, id).await? {
+            Needed::OfSchema(hint, id) => {
+                let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
+                let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
+                let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
+                if self.may_see(client, &named.as_ref().unwrap_or(hint).context, id).await? {
                     return Ok(());
                 }
                 (Permission::Describe, format!("the subjects of schema {id}"))
@@ -114,8 +117,11 @@ impl SchemaRegistry {
 
     /// Returns a list of the registry, also of deleted subjects; empty if there is none.
     async fn ask(&self, path: String) -> Result<Vec<Value>, Problem> {
-        let request =
-            RegistryRequest { method: "GET".to_owned(), path, query: "deleted=true".to_owned(), body: Bytes::new() };
+        self.ask_with(path, "deleted=true".to_owned()).await
+    }
+
+    async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, Problem> {
+        let request = RegistryRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
         let response = self.carry_out(&request, &operation).await?;
         Ok(serde_json::from_slice(&response.body).unwrap_or_default())

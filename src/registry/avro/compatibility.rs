@@ -12,20 +12,23 @@
 //!
 //! Logical types are not compared.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Named, Record, TypeId};
 use crate::registry::difference::{Difference, Roles};
 
 /// How many pairs of types are compared: unions of unions could have any number of them.
-const MOST_PAIRS: usize = 100_000;
+const MOST_PAIRS: usize = 300_000;
+/// How deep the comparison follows types into each other.
+const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: Roles<'_>) -> Vec<Difference> {
-    let mut check = Check { reader, writer, roles, compared: HashSet::new(), found: Vec::new(), left: MOST_PAIRS };
+    let (compared, order, found) = (HashSet::new(), Vec::new(), Vec::new());
+    let mut check = Check { reader, writer, roles, compared, order, found, left: MOST_PAIRS, depth: 0 };
     check.types(reader.root(), writer.root(), "");
     if check.left == 0 {
-        let advice = "use fewer types of the same name in unions";
+        let advice = "use fewer types in unions, and nest types less deep";
         check.found.push(Difference::new("TYPE_MISMATCH", "", "the schemas are too complex to compare", advice));
     }
     check.found
@@ -48,7 +51,10 @@ struct Check<'a> {
     roles: Roles<'a>,
     /// Pairs that were compared already, or are being compared: a record may contain itself.
     compared: HashSet<(TypeId, TypeId)>,
+    /// The same pairs, the latest one last.
+    order: Vec<(TypeId, TypeId)>,
     found: Vec<Difference>,
+    depth: usize,
     /// How many pairs may still be compared.
     left: usize,
 }
@@ -61,9 +67,14 @@ impl Check<'_> {
 
     /// Returns the differences of a pair, apart from those that are known.
     fn alone(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
-        let (compared, found) = (self.compared.clone(), std::mem::take(&mut self.found));
+        let (compared, found) = (self.order.len(), std::mem::take(&mut self.found));
         self.types(reader, writer, path);
-        self.compared = compared;
+        // Pairs that are readable need no second comparison. The others need one in each branch.
+        if !self.found.is_empty() {
+            for pair in self.order.drain(compared..) {
+                self.compared.remove(&pair);
+            }
+        }
         std::mem::replace(&mut self.found, found)
     }
 
@@ -71,7 +82,18 @@ impl Check<'_> {
         if self.left == 0 || !self.compared.insert((reader, writer)) {
             return;
         }
-        self.left -= 1;
+        self.order.push((reader, writer));
+        self.left = if self.depth < MAX_DEPTH { self.left - 1 } else { 0 };
+        self.depth += 1;
+        self.kinds(reader, writer, path);
+        self.depth -= 1;
+    }
+
+    fn spend(&mut self, pairs: usize) {
+        self.left = self.left.saturating_sub(pairs);
+    }
+
+    fn kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let (ours, theirs) = (self.reader.kind(reader), self.writer.kind(writer));
         match (ours, theirs) {
             (_, Kind::Union(branches)) => {
@@ -95,8 +117,10 @@ impl Check<'_> {
                 if !self.names(&ours.named, &theirs.named, path) || ours.default.is_some() {
                     return;
                 }
+                self.spend((ours.symbols.len() + theirs.symbols.len()) / 16);
+                let known: HashSet<&String> = ours.symbols.iter().collect();
                 let missing: Vec<&str> =
-                    theirs.symbols.iter().filter(|s| !ours.symbols.contains(s)).map(String::as_str).collect();
+                    theirs.symbols.iter().filter(|s| !known.contains(s)).map(String::as_str).collect();
                 if !missing.is_empty() {
                     let (reader, writer) = (self.roles.reader(), self.roles.writer());
                     let problem = format!(
@@ -140,7 +164,16 @@ impl Check<'_> {
         // Why a record of the same name does not fit is more useful than that no branch does.
         let named = self.writer.kind(writer).named().map(|named| &named.name.name);
         let mut of_same = None;
+        self.spend(branches.len() / 16);
         for (index, branch) in branches.iter().enumerate() {
+            if self.left == 0 {
+                return;
+            }
+            if let (Some(ours), Some(theirs)) = (self.reader.kind(*branch).named(), self.writer.kind(writer).named())
+                && !is_same_name(ours, theirs)
+            {
+                continue;
+            }
             let found = self.alone(*branch, writer, &format!("{path}/{index}"));
             if found.is_empty() {
                 return;
@@ -153,6 +186,7 @@ impl Check<'_> {
         if let Some(found) = of_same {
             return self.found.extend(found);
         }
+        self.spend(branches.len());
         let (missing, union) = (self.writer.described(writer), self.reader.described(reader));
         let problem = format!("{} has {missing} here, and {} has {union}", self.roles.writer(), self.roles.reader());
         self.add(
@@ -176,10 +210,12 @@ impl Check<'_> {
     }
 
     fn records(&mut self, ours: &Record, theirs: &Record, path: &str) {
+        self.spend(ours.fields.len().max(theirs.fields.len()));
+        let by_name: HashMap<&String, &Field> = theirs.fields.iter().map(|field| (&field.name, field)).collect();
         for (index, field) in ours.fields.iter().enumerate() {
             let path = format!("{path}/fields/{index}");
-            match written_field(field, theirs) {
-                Some((_, written)) => self.types(field.schema, written.schema, &format!("{path}/type")),
+            match std::iter::once(&field.name).chain(&field.aliases).find_map(|name| by_name.get(name)) {
+                Some(written) => self.types(field.schema, written.schema, &format!("{path}/type")),
                 None if field.default.is_some() => {}
                 None => {
                     let (reader, writer) = (self.roles.reader(), self.roles.writer());

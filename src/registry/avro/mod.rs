@@ -3,11 +3,13 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`parse`] | from JSON text to a schema, with everything that the text has |
+//! | [`check`] | the rules for new schemas |
 //! | [`text`] | from a schema to its JSON text |
 //! | [`compatibility`] | the rules of schema resolution |
 //!
 //! The types of a schema are in one list and refer to each other by index, because a record may contain itself.
 
+pub mod check;
 pub mod compatibility;
 pub mod parse;
 pub mod text;

@@ -1,16 +1,16 @@
 //! Reads the JSON text of an Avro schema.
 //!
-//! Everything that the text has is kept, also attributes that Avro does not know. Names and default values are checked
-//! as Avro's own parser does for new schemas.
+//! Everything that the text has is kept, also attributes that Avro does not know. Only what decoding needs is
+//! checked here: [`check`](super::check) has the rules for new schemas. As in Java, the text may have comments.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
 
 /// How deep types may contain each other.
-const MAX_DEPTH: usize = 100;
+pub(super) const MAX_DEPTH: usize = 100;
 /// The largest size of a fixed type.
 const MAX_FIXED: u64 = 1 << 28;
 
@@ -20,12 +20,22 @@ const OF_TYPES: [&str; 10] =
 const OF_FIELDS: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
 
 impl AvroSchema {
-    /// Parses a schema. `references` are the texts of the schemas whose types it names, each after those that it needs
+    /// Parses a new schema. `references` are the texts of the schemas whose types it names, each after those that it needs
     /// itself.
     ///
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn parse(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
+        let schema = AvroSchema::read(text, references)?;
+        schema.check()?;
+        Ok(schema)
+    }
+
+    /// Parses a schema that a registry has: its names and default values may be invalid.
+    ///
+    /// # Errors
+    /// A sentence with the place in the schema.
+    pub fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
         let mut parser = Parser { types: Vec::new(), names: HashMap::new() };
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;
@@ -33,56 +43,22 @@ impl AvroSchema {
         let referenced = parser.types.len();
         let root = parser.text(text)?;
         let schema = AvroSchema { types: parser.types, root, referenced };
-        schema.check_defaults()?;
+        if !schema.is_shallow(root, 0, &mut HashSet::from([root])) {
+            return Err(format!("with those of its references, its types are nested more than {MAX_DEPTH} deep"));
+        }
         Ok(schema)
     }
 
-    /// Checks that default values fit the types of their fields.
-    fn check_defaults(&self) -> Result<(), String> {
-        for known in &self.types[self.referenced..] {
-            let Kind::Record(record) = &known.kind else { continue };
-            for field in &record.fields {
-                if let Some(default) = &field.default
-                    && !self.is_value(field.schema, default, 0)
-                {
-                    return Err(format!(
-                        "field {:?} of {} has the default {default}, which is no {}",
-                        field.name,
-                        record.named.name,
-                        self.described(field.schema)
-                    ));
-                }
+    /// Returns whether a type stays within the limit if referenced types are defined where they are first used.
+    fn is_shallow(&self, id: TypeId, depth: usize, seen: &mut HashSet<TypeId>) -> bool {
+        let mut fits = |inner: TypeId| !seen.insert(inner) || self.is_shallow(inner, depth + 1, seen);
+        depth <= MAX_DEPTH
+            && match self.kind(id) {
+                Kind::Array(inner) | Kind::Map(inner) => fits(*inner),
+                Kind::Union(branches) => branches.iter().all(|branch| fits(*branch)),
+                Kind::Record(record) => record.fields.iter().all(|field| fits(field.schema)),
+                _ => true,
             }
-        }
-        Ok(())
-    }
-
-    /// Returns whether a JSON value is a default for this type.
-    fn is_value(&self, id: TypeId, value: &Value, depth: usize) -> bool {
-        if depth > MAX_DEPTH {
-            return false;
-        }
-        match self.kind(id) {
-            Kind::Null => value.is_null(),
-            Kind::Boolean => value.is_boolean(),
-            Kind::Int => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
-            Kind::Long => value.as_i64().is_some(),
-            Kind::Float | Kind::Double => value.is_number(),
-            Kind::Bytes | Kind::String | Kind::Enum(_) | Kind::Fixed(_) => value.is_string(),
-            Kind::Array(items) => {
-                value.as_array().is_some_and(|list| list.iter().all(|item| self.is_value(*items, item, depth + 1)))
-            }
-            Kind::Map(values) => {
-                value.as_object().is_some_and(|map| map.values().all(|item| self.is_value(*values, item, depth + 1)))
-            }
-            Kind::Union(branches) => branches.iter().any(|branch| self.is_value(*branch, value, depth + 1)),
-            Kind::Record(record) => value.as_object().is_some_and(|map| {
-                record.fields.iter().all(|field| {
-                    let value = map.get(&field.name).or(field.default.as_ref());
-                    value.is_some_and(|value| self.is_value(field.schema, value, depth + 1))
-                })
-            }),
-        }
     }
 
     /// Returns a type for an error message: its name, or what it is.
@@ -114,7 +90,8 @@ struct Parser {
 
 impl Parser {
     fn text(&mut self, text: &str) -> Result<TypeId, String> {
-        let value: Value = serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))?;
+        let value = serde_json::from_str(text).or_else(|_| serde_json::from_slice(&strict_json(text)));
+        let value: Value = value.map_err(|error| format!("it is no JSON: {error}"))?;
         self.schema(&value, "", 0)
     }
 
@@ -151,7 +128,7 @@ impl Parser {
     fn union(&mut self, branches: &[Value], namespace: &str, depth: usize) -> Result<TypeId, String> {
         let ids = branches.iter().map(|branch| self.schema(branch, namespace, depth + 1));
         let ids = ids.collect::<Result<Vec<_>, _>>()?;
-        let mut seen: Vec<String> = Vec::new();
+        let mut seen = HashSet::new();
         for id in &ids {
             let kind = &self.types[id.0].kind;
             if matches!(kind, Kind::Union(_)) {
@@ -161,7 +138,7 @@ impl Parser {
             if seen.contains(&name) {
                 return Err(format!("a union has {name} twice"));
             }
-            seen.push(name);
+            seen.insert(name);
         }
         Ok(self.add(Kind::Union(ids), Map::new()))
     }
@@ -194,22 +171,7 @@ impl Parser {
             "enum" => {
                 let named = named(object, namespace)?;
                 let symbols = strings(inner("symbols")?, "symbols")?;
-                for (index, symbol) in symbols.iter().enumerate() {
-                    check_name(symbol, "symbol")?;
-                    if symbols[..index].contains(symbol) {
-                        return Err(format!("enum {} has symbol {symbol:?} twice", named.name));
-                    }
-                }
-                let default = match object.get("default") {
-                    None => None,
-                    Some(Value::String(symbol)) if symbols.contains(symbol) => Some(symbol.clone()),
-                    Some(other) => {
-                        return Err(format!(
-                            "enum {} has the default {other}, which is none of its symbols",
-                            named.name
-                        ));
-                    }
-                };
+                let default = object.get("default").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned));
                 self.define(Kind::Enum(Enum { named, symbols, default }), properties)
             }
             "fixed" => {
@@ -238,9 +200,10 @@ impl Parser {
             return Err(format!("record {name} has no list of \"fields\""));
         };
         let mut fields: Vec<Field> = Vec::with_capacity(list.len());
+        let mut names = HashSet::new();
         for field in list {
             let field = self.field(field, &name, depth)?;
-            if fields.iter().any(|known| known.name == field.name) {
+            if !names.insert(field.name.clone()) {
                 return Err(format!("record {name} has field {:?} twice", field.name));
             }
             fields.push(field);
@@ -257,17 +220,8 @@ impl Parser {
             return Err(format!("a field of record {record} has no \"name\""));
         };
         let at = |problem: String| format!("field {name:?} of record {record}: {problem}");
-        check_name(name, "field")?;
         let kind = object.get("type").ok_or_else(|| at("it has no \"type\"".to_owned()))?;
-        let order = match object.get("order") {
-            None => None,
-            Some(Value::String(order)) => match order.to_ascii_lowercase().as_str() {
-                "ascending" => None,
-                order @ ("descending" | "ignore") => Some(order.to_owned()),
-                _ => return Err(at(format!("order is {order:?}: it must be ascending, descending or ignore"))),
-            },
-            Some(other) => return Err(at(format!("order is {other}"))),
-        };
+        let order = object.get("order").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_ascii_lowercase));
         Ok(Field {
             name: name.clone(),
             aliases: object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases")).map_err(at)?,
@@ -278,7 +232,7 @@ impl Parser {
                 _ => at(problem),
             })?,
             default: object.get("default").cloned(),
-            order,
+            order: order.filter(|order| order != "ascending"),
             properties: object
                 .iter()
                 .filter(|(key, _)| !OF_FIELDS.contains(&key.as_str()))
@@ -326,10 +280,6 @@ fn named(object: &Map<String, Value>, enclosing: &str) -> Result<Named, String> 
     let name = text_of(object, "name").ok_or_else(|| format!("a type {word} has no \"name\""))?;
     let namespace = text_of(object, "namespace");
     let name = Name::new(&name, namespace.as_deref().unwrap_or(enclosing));
-    check_name(&name.name, word)?;
-    for part in name.namespace.split('.').filter(|_| !name.namespace.is_empty()) {
-        check_name(part, "namespace")?;
-    }
     let aliases = object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases"))?;
     let aliases = aliases.iter().map(|alias| Name::new(alias, &name.namespace)).collect();
     Ok(Named { name, aliases, doc: text_of(object, "doc") })
@@ -341,10 +291,34 @@ fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {
     list.ok_or_else(|| format!("{what} is {value}: it must be a list of texts"))
 }
 
-fn check_name(name: &str, what: &str) -> Result<(), String> {
-    let is_first = |c: char| c.is_alphabetic() || c == '_';
-    if name.chars().next().is_some_and(is_first) && name.chars().all(|c| is_first(c) || c.is_numeric()) {
-        return Ok(());
+/// Returns a text without comments, and with quotes around the numbers that JSON lacks.
+fn strict_json(text: &str) -> Vec<u8> {
+    let (mut rest, mut out) = (text.as_bytes(), Vec::new());
+    let after = |rest: &[u8], end: &[u8]| memchr::memmem::find(&rest[2..], end).map(|at| at + 2 + end.len());
+    while let Some(first) = rest.first() {
+        let word = ["NaN", "Infinity", "-Infinity"].into_iter().find(|word| rest.starts_with(word.as_bytes()));
+        let used = match (rest, word) {
+            ([b'/', b'/', ..], _) => after(rest, b"\n").unwrap_or(rest.len()),
+            ([b'/', b'*', ..], _) => after(rest, b"*/").unwrap_or(rest.len()),
+            ([b'"', ..], _) => {
+                let mut end = 1;
+                while rest.get(end).is_some_and(|byte| *byte != b'"') {
+                    end += if rest[end] == b'\\' { 2 } else { 1 };
+                }
+                let end = rest.len().min(end + 1);
+                out.extend_from_slice(&rest[..end]);
+                end
+            }
+            (_, Some(word)) => {
+                out.extend_from_slice(format!("\"{word}\"").as_bytes());
+                word.len()
+            }
+            _ => {
+                out.push(*first);
+                1
+            }
+        };
+        rest = &rest[used..];
     }
-    Err(format!("{what} {name:?}: a name has letters, digits and underscores, and does not begin with a digit"))
+    out
 }

@@ -4,12 +4,13 @@
 //!
 //! Schemas by id never change, so each is requested once. They come with everything that they refer to, parsed.
 
+mod oauth;
+mod requests;
 pub mod settings;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -17,22 +18,13 @@ use serde_json::{Value, json};
 use super::definition::{Definition, Parsed, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
 use super::percent;
+use super::subject::{DEFAULT_CONTEXT, Subject};
 use crate::common::clock::SharedClock;
 use crate::common::transport::SharedTransport;
-use crate::security::http::{self, Content, Response, Url};
 use settings::Settings;
 
-/// How often a request is sent again after a failure that may pass, and the first delay before that.
-const RETRIES: u32 = 3;
-const REST: Duration = Duration::from_millis(300);
-/// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The largest response.
-const LARGEST: usize = 64 << 20;
 /// How many schemas one schema may refer to, with their own references.
 const MOST_REFERENCES: usize = 1000;
-/// The type of requests.
-const JSON: &str = "application/vnd.schemaregistry.v1+json";
 
 /// Why a schema registry did not answer as it should.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -56,9 +48,9 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Returns whether the registry does not have what was requested.
+    /// Returns whether the registry does not have what was requested. A plain 404 is from a wrong address.
     pub fn is_missing(&self) -> bool {
-        matches!(self, RegistryError::Refused { code: 404 | 40401..=40499, .. })
+        matches!(self, RegistryError::Refused { code: 40401..=40499, .. })
     }
 
     /// Returns whether the problem is one schema, and not the registry.
@@ -79,12 +71,36 @@ pub struct Registered {
     pub parsed: Arc<Parsed>,
 }
 
+/// The latest version of a subject, with what a new version needs.
+#[derive(Debug, Clone)]
+pub struct Latest {
+    /// Its id.
+    pub id: i32,
+    /// The schema.
+    pub parsed: Arc<Parsed>,
+    definition: Definition,
+    /// The schemas that it refers to.
+    referenced: Vec<(String, Arc<Definition>)>,
+}
+
+impl Latest {
+    /// Returns the version with another text: it keeps the references, the metadata and the rules.
+    ///
+    /// # Errors
+    /// Why the text is no schema.
+    pub fn changed(&self, text: String) -> std::result::Result<(Definition, Parsed), String> {
+        let parsed = Parsed::read(self.definition.kind, &text, &self.referenced)?;
+        Ok((Definition { text, ..self.definition.clone() }, parsed))
+    }
+}
+
 /// A client; see the module.
 pub struct RegistryClient {
     settings: Settings,
     transport: SharedTransport,
     clock: SharedClock,
-    known: Mutex<HashMap<SchemaKey, Registered>>,
+    /// The schemas by subject and id. Ids count in each context, and the subject decides which one is meant.
+    known: Mutex<HashMap<String, HashMap<SchemaKey, Registered>>>,
     /// The ids of registered schemas, by subject and hash.
     registered: Mutex<HashMap<(String, [u8; 16]), i32>>,
 }
@@ -108,7 +124,12 @@ impl RegistryClient {
 
     /// Returns a schema that was requested before.
     pub fn known(&self, key: &SchemaKey) -> Option<Registered> {
-        self.known.lock().get(key).cloned()
+        self.known_of(key, "")
+    }
+
+    /// Returns a schema that was requested before for this subject.
+    pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<Registered> {
+        self.known.lock().get(subject)?.get(key).cloned()
     }
 
     /// Returns the schema with this id.
@@ -116,22 +137,31 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn schema(&self, key: &SchemaKey) -> Result<Registered> {
-        if let Some(known) = self.known(key) {
+        self.schema_of(key, "").await
+    }
+
+    /// Returns the schema with this id, from the context in which this subject has it. The subject need not exist.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<Registered> {
+        if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
-        let path = match key {
-            SchemaKey::Id(id) => format!("/schemas/ids/{id}"),
-            SchemaKey::Guid(hash) => format!("/schemas/guids/{}", guid(hash)),
+        let answer = match key {
+            SchemaKey::Guid(hash) => self.send("GET", &format!("/schemas/guids/{}", guid(hash)), None).await?,
+            SchemaKey::Id(id) if subject.is_empty() => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
+            SchemaKey::Id(id) => {
+                match self.send("GET", &format!("/schemas/ids/{id}?subject={}", percent::encode(subject)), None).await {
+                    // Some registries refuse a subject that lacks the id, or that the user may not read.
+                    Err(RegistryError::Refused { .. }) => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
+                    answer => answer?,
+                }
+            }
         };
-        let answer = self.send("GET", &path, None).await?;
-        let definition = read(&answer)?;
-        let parsed = self
-            .parse(&definition)
-            .await
-            .map_err(|problem| RegistryError::Schema(format!("{key} cannot be used: {problem}")))?;
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
-        let registered = Registered { id, parsed };
-        self.known.lock().insert(*key, registered.clone());
+        let registered = Registered { id, parsed: self.parse(id, &answer, key).await?.parsed };
+        self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         Ok(registered)
     }
 
@@ -140,19 +170,43 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn versions(&self, subject: &str) -> Result<Vec<Registered>> {
-        let subject = percent::encode(subject);
-        let numbers = match self.send("GET", &format!("/subjects/{subject}/versions"), None).await {
-            Err(error) if error.is_missing() => return Ok(Vec::new()),
-            numbers => numbers?,
-        };
         let mut versions = Vec::new();
-        for number in numbers.as_array().into_iter().flatten() {
-            let answer = self.send("GET", &format!("/subjects/{subject}/versions/{number}"), None).await?;
-            let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-            let id = id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?;
-            versions.push(self.schema(&SchemaKey::Id(id)).await?);
+        for number in self.version_numbers(subject).await? {
+            let (id, _) = self.version(subject, number).await?;
+            versions.push(self.schema_of(&SchemaKey::Id(id), subject).await?);
         }
         Ok(versions)
+    }
+
+    /// Returns the names of the subjects in all contexts.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn subjects(&self) -> Result<Vec<String>> {
+        let names = self.send("GET", "/subjects", None).await?;
+        Ok(names.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect())
+    }
+
+    /// Returns the numbers of a subject's versions, the oldest first; none if there is no such subject.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn version_numbers(&self, subject: &str) -> Result<Vec<i64>> {
+        match self.send("GET", &format!("/subjects/{}/versions", percent::encode(subject)), None).await {
+            Err(error) if error.is_missing() => Ok(Vec::new()),
+            numbers => Ok(numbers?.as_array().into_iter().flatten().filter_map(Value::as_i64).collect()),
+        }
+    }
+
+    /// Returns the id and the schema of a version, as the registry has it.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn version(&self, subject: &str, number: i64) -> Result<(i32, Definition)> {
+        let answer =
+            self.send("GET", &format!("/subjects/{}/versions/{number}", percent::encode(subject)), None).await?;
+        let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        Ok((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, read(&answer)?))
     }
 
     /// Returns the latest version of a subject; `None` if there is none.
@@ -160,15 +214,28 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn latest(&self, subject: &str) -> Result<Option<Registered>> {
+        let Some((id, _)) = self.latest_answer(subject).await? else { return Ok(None) };
+        self.schema_of(&SchemaKey::Id(id), subject).await.map(Some)
+    }
+
+    /// Returns the latest version of a subject, from which a new one can be made; `None` if there is none.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn latest_version(&self, subject: &str) -> Result<Option<Latest>> {
+        let Some((id, answer)) = self.latest_answer(subject).await? else { return Ok(None) };
+        self.parse(id, &answer, &SchemaKey::Id(id)).await.map(Some)
+    }
+
+    async fn latest_answer(&self, subject: &str) -> Result<Option<(i32, Value)>> {
         let path = format!("/subjects/{}/versions/latest", percent::encode(subject));
-        match self.send("GET", &path, None).await {
-            Err(error) if error.is_missing() => Ok(None),
-            answer => {
-                let id = answer?.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-                let id = id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?;
-                self.schema(&SchemaKey::Id(id)).await.map(Some)
-            }
-        }
+        let answer = match self.send("GET", &path, None).await {
+            // If the address is wrong, the next request reports it.
+            Err(RegistryError::Refused { code: 404 | 40401..=40499, .. }) => return Ok(None),
+            answer => answer?,
+        };
+        let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, answer)))
     }
 
     /// Registers a schema, and returns its id.
@@ -180,8 +247,8 @@ impl RegistryClient {
         if let Some(id) = self.registered.lock().get(&key) {
             return Ok(*id);
         }
-        let references: Vec<Value> = schema.references.iter().map(Reference::to_json).collect();
-        let body = json!({"schema": schema.text, "schemaType": schema.kind.name(), "references": references});
+        let mut body = json!({"schema": schema.text, "schemaType": schema.kind.name(), "references": []});
+        body.as_object_mut().into_iter().for_each(|body| schema.describe(body));
         let path = format!("/subjects/{}/versions", percent::encode(subject));
         let answer = self.send("POST", &path, Some(body.to_string())).await?;
         let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
@@ -190,12 +257,14 @@ impl RegistryClient {
         Ok(id)
     }
 
-    /// Parses a schema with those that it refers to, which are requested.
-    async fn parse(&self, definition: &Definition) -> std::result::Result<Arc<Parsed>, String> {
+    /// Parses the schema of a response with those that it refers to, which are requested.
+    async fn parse(&self, id: i32, answer: &Value, key: &SchemaKey) -> Result<Latest> {
+        let unusable = |problem: String| RegistryError::Schema(format!("{key} cannot be used: {problem}"));
+        let definition = read(answer)?;
+        let subject = answer.get("subject").and_then(Value::as_str).unwrap_or_default();
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
         // A schema is on the stack again until those that it refers to are found.
-        let mut waiting: Vec<(String, Option<Arc<Definition>>, Reference)> =
-            definition.references.iter().rev().map(|one| (one.name.clone(), None, one.clone())).collect();
+        let mut waiting = waiting_for(&definition, subject);
         while let Some((name, open, reference)) = waiting.pop() {
             if found.iter().any(|(known, _)| *known == name) {
                 continue;
@@ -205,80 +274,37 @@ impl RegistryClient {
                 continue;
             }
             if found.len() + waiting.len() > MOST_REFERENCES {
-                return Err(format!("it refers to more than {MOST_REFERENCES} schemas"));
+                return Err(unusable(format!("it refers to more than {MOST_REFERENCES} schemas")));
             }
             let path = format!(
                 "/subjects/{}/versions/{}?deleted=true",
                 percent::encode(&reference.subject),
                 reference.version
             );
-            let answer = self.send("GET", &path, None).await.map_err(|error| error.to_string())?;
-            let schema = Arc::new(read(&answer).map_err(|error| error.to_string())?);
-            let inner: Vec<_> =
-                schema.references.iter().rev().map(|one| (one.name.clone(), None, one.clone())).collect();
+            let schema = match self.send("GET", &path, None).await {
+                Err(error) if error.is_missing() => return Err(unusable(error.to_string())),
+                answer => Arc::new(read(&answer?)?),
+            };
+            let inner = waiting_for(&schema, &reference.subject);
             waiting.push((name, Some(schema), reference));
             waiting.extend(inner);
         }
-        Parsed::of(definition.kind, &definition.text, &found).map(Arc::new)
-    }
-
-    /// Sends a request to the first server that answers.
-    async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
-        let mut problem = "it has no address".to_owned();
-        for attempt in 0..=RETRIES {
-            if attempt > 0 {
-                self.clock.sleep(REST * 2u32.pow(attempt - 1)).await;
-            }
-            for url in &self.settings.urls {
-                let target = Url { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
-                let headers = self.headers();
-                let content =
-                    Content { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
-                let tls = self.settings.tls.as_ref().filter(|_| url.is_secure);
-                let answered = tokio::select! {
-                    answered = http::exchange(&self.transport, tls, &target, &headers, content) => answered,
-                    () = self.clock.sleep(PATIENCE) => Err(format!("{}:{}: no answer within {PATIENCE:?}", url.host, url.port)),
-                };
-                match answered {
-                    Ok(response) if !may_pass(response.status) => return understood(url, response),
-                    Ok(response) => problem = format!("{}:{}: HTTP status {}", url.host, url.port, response.status),
-                    Err(reason) => problem = reason,
-                }
-            }
-        }
-        Err(RegistryError::Unreachable(problem))
-    }
-
-    fn headers(&self) -> Vec<(&str, String)> {
-        let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
-        headers.extend(self.settings.headers.iter().map(|(name, value)| (name.as_str(), value.reveal().to_owned())));
-        headers
+        let parsed = Parsed::read(definition.kind, &definition.text, &found).map_err(unusable)?;
+        Ok(Latest { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }
 
-/// Returns whether the same request may succeed later.
-fn may_pass(status: u16) -> bool {
-    matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
-}
-
-/// Returns the content of a response.
-fn understood(url: &Url, response: Response) -> Result<Value> {
-    let at = format!("{}:{}", url.host, url.port);
-    let value = serde_json::from_slice::<Value>(&response.body);
-    if (200..300).contains(&response.status) {
-        return value.map_err(|_| {
-            RegistryError::Unreachable(format!("{at} answers with something else than JSON: is it a registry?"))
-        });
-    }
-    let value = value.unwrap_or_default();
-    let message = match (value.get("message").and_then(Value::as_str), response.status) {
-        (Some(message), _) => message.to_owned(),
-        (None, 401) => "it requires a login, or does not know this one".to_owned(),
-        (None, 403) => "it does not allow this".to_owned(),
-        (None, status) => format!("it answers with HTTP status {status}"),
-    };
-    let code = value.get("error_code").and_then(Value::as_i64).unwrap_or(i64::from(response.status));
-    Err(RegistryError::Refused { url: at, code, message })
+/// Returns the references of a schema as they are put on the stack. They are in the context of its subject.
+fn waiting_for(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
+    let context = Subject::parse(subject, DEFAULT_CONTEXT).context;
+    let waiting = schema.references.iter().rev().map(|one| {
+        let subject = match one.subject.starts_with(":.") {
+            true => one.subject.clone(),
+            false => Subject::parse(&one.subject, &context).to_string(),
+        };
+        (one.name.clone(), None, Reference { subject, ..one.clone() })
+    });
+    waiting.collect()
 }
 
 fn read(answer: &Value) -> Result<Definition> {
@@ -288,5 +314,11 @@ fn read(answer: &Value) -> Result<Definition> {
     let schema = text("schema").ok_or_else(|| RegistryError::Unreachable("an answer has no schema".to_owned()))?;
     let references = answer.get("references").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let references = references.iter().filter_map(Reference::from_json).collect();
-    Ok(Definition { references, ..Definition::new(kind, schema) })
+    let extra = |key: &str| answer.get(key).filter(|value| !value.is_null()).cloned();
+    Ok(Definition {
+        references,
+        metadata: extra("metadata"),
+        rule_set: extra("ruleSet"),
+        ..Definition::new(kind, schema)
+    })
 }

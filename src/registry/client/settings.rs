@@ -10,25 +10,72 @@
 //! | `basic.auth.user.info` | `user:password` |
 //! | `basic.auth.credentials.source` | `USER_INFO`, `URL`, or `SASL_INHERIT` for the user of the Kafka client |
 //! | `bearer.auth.token` | a token, with `bearer.auth.logical.cluster` and `bearer.auth.identity.pool.id` |
+//! | `bearer.auth.credentials.source` | `STATIC_TOKEN`, or `OAUTHBEARER` for tokens from `bearer.auth.issuer.endpoint.url` |
+//! | `bearer.auth.client.id`, `bearer.auth.client.secret`, `bearer.auth.scope` | what these tokens are requested with |
+//! | `proxy` | the URL of an HTTP proxy, also with user and password; or `proxy.host` and `proxy.port` |
+//! | `timeout` | how many seconds a request may take |
+//! | `max.retries`, `retries.wait.ms`, `retries.max.wait.ms` | how often a request is repeated, the first delay, the longest |
 //! | `ssl.*` | TLS, as for brokers; without them, those of the Kafka client |
 //! | `auto.register.schemas` | `false` if values are only written with schemas that the registry has |
 //! | `value.subject.name.strategy` | the subject of a written value: `TopicNameStrategy`, `RecordNameStrategy`, `TopicRecordNameStrategy` |
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::oauth::Issuer;
 use crate::config::adopt::is_for_registry;
 use crate::config::security::{self as key, SecurityKeys};
 use crate::config::{Scope, Values};
 use crate::registry::percent;
-use crate::security::http::Url;
+use crate::security::http::{Proxy, Url};
 use crate::security::tls::{TlsClient, TlsSettings};
+use crate::security::token::Tokens;
 use crate::security::{Secret, SetupError};
 
 /// What the keys of a registry begin with in the configuration of a Kafka client.
 const PREFIX: &str = "schema.registry.";
+
+/// The keys besides those of TLS. The last ones are for the caches and keys of other clients, and need no effect here.
+const KEYS: [&str; 23] = [
+    "url",
+    "basic.auth.user.info",
+    "basic.auth.credentials.source",
+    "bearer.auth.token",
+    "bearer.auth.logical.cluster",
+    "bearer.auth.identity.pool.id",
+    "bearer.auth.credentials.source",
+    "bearer.auth.issuer.endpoint.url",
+    "bearer.auth.client.id",
+    "bearer.auth.client.secret",
+    "bearer.auth.scope",
+    "proxy",
+    "proxy.host",
+    "proxy.port",
+    "timeout",
+    "max.retries",
+    "retries.wait.ms",
+    "retries.max.wait.ms",
+    "auto.register.schemas",
+    "value.subject.name.strategy",
+    "key.subject.name.strategy",
+    "cache.capacity",
+    "cache.latest.ttl.sec",
+];
+
+/// How a request is repeated after a failure that may pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retries {
+    /// How often.
+    pub most: u32,
+    /// The first delay; each is twice the one before.
+    pub first: Duration,
+    /// The longest delay, also if the registry requests a longer one.
+    pub longest: Duration,
+}
 
 /// How the subject of a value is named.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -79,6 +126,16 @@ pub struct Settings {
     pub subjects: SubjectNames,
     /// Whether new schemas of written values are registered.
     pub registers: bool,
+    /// The tokens for requests, if an OAuth server issues them.
+    pub tokens: Option<Arc<Tokens>>,
+    /// The proxy for all requests.
+    pub proxy: Option<Proxy>,
+    /// How long a request may take.
+    pub timeout: Duration,
+    /// How requests are repeated.
+    pub retries: Retries,
+    /// Sentences about keys that have no effect.
+    pub notices: Vec<String>,
 }
 
 impl Settings {
@@ -141,11 +198,84 @@ impl Settings {
                 "a login for the schema registry has a line break in its {length} characters"
             )));
         }
-        let tls = urls.iter().any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
+        let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
+        let (proxy, issuer) = (proxy(&keys)?, issuer(&keys, &mut notices)?);
+        let mut all = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
+        let tls = all.any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
+        let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
+        let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
+        let (first, longest) = (millis("retries.wait.ms", 300.0)?, millis("retries.max.wait.ms", 20_000.0)?);
+        let retries = Retries { most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
+        let tokens = match issuer {
+            None => None,
+            Some(url) => {
+                headers.retain(|(name, _)| name != "authorization");
+                let client = format!("{}:{}", for_oauth(&keys, "client.id")?, for_oauth(&keys, "client.secret")?);
+                let authorization = Secret::new(format!("Basic {}", STANDARD.encode(client)));
+                let scope = keys.get("bearer.auth.scope").map(|scope| (*scope).to_owned());
+                let issuer = Issuer { url, tls: tls.clone(), proxy: proxy.clone(), authorization, scope, timeout };
+                Some(Arc::new(Tokens::new(Arc::new(issuer))))
+            }
+        };
         let subjects = keys.get("value.subject.name.strategy").map(|name| SubjectNames::parse(name)).transpose()?;
         let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
-        Ok(Some(Settings { urls, headers, tls, subjects: subjects.unwrap_or_default(), registers }))
+        let subjects = subjects.unwrap_or_default();
+        Ok(Some(Settings { urls, headers, tls, subjects, registers, tokens, proxy, timeout, retries, notices }))
     }
+}
+
+type Keys<'a> = BTreeMap<&'a str, &'a str>;
+
+/// Returns a sentence about a key that is not known.
+fn unknown(key: &str) -> Option<String> {
+    let is_known = KEYS.contains(&key) || is_tls(key);
+    let shared = |known: &&&str| known.bytes().zip(key.bytes()).take_while(|(one, other)| one == other).count();
+    let nearest = KEYS.iter().max_by_key(shared).filter(|nearest| shared(nearest) >= 3);
+    let advice = nearest.map(|nearest| format!(": the nearest one is {nearest}")).unwrap_or_default();
+    (!is_known).then(|| format!("the schema registry's client has no key {key}, so it has no effect{advice}"))
+}
+
+fn number(keys: &Keys<'_>, key: &str, default: f64) -> Result<f64, SetupError> {
+    let Some(text) = keys.get(key) else { return Ok(default) };
+    let number = text.trim().parse().ok().filter(|number| (0.0..=1e9).contains(number));
+    number.ok_or_else(|| SetupError(format!("{key} of the schema registry is {text}: it must be a number, at least 0")))
+}
+
+fn proxy(keys: &Keys<'_>) -> Result<Option<Proxy>, SetupError> {
+    let given = |key: &str| keys.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
+    let of_java = given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
+    let Some(text) = given("proxy").map(str::to_owned).or(of_java) else { return Ok(None) };
+    let (plain, user) = without_user(&text);
+    let wrong =
+        || SetupError("the proxy of the schema registry must be http://HOST:PORT or https://HOST:PORT".to_owned());
+    let authorization = user.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
+    Ok(Some(Proxy { url: Url::parse(&plain).ok_or_else(wrong)?, authorization }))
+}
+
+/// Returns the endpoint that issues tokens, if they come from one.
+fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<Url>, SetupError> {
+    match keys.get("bearer.auth.credentials.source").copied() {
+        Some("OAUTHBEARER") => {
+            let text = for_oauth(keys, "issuer.endpoint.url")?;
+            let wrong = || SetupError(format!("bearer.auth.issuer.endpoint.url is {text:?}: it must be a URL"));
+            return Url::parse(text).map(Some).ok_or_else(wrong);
+        }
+        None | Some("STATIC_TOKEN") if keys.contains_key("bearer.auth.issuer.endpoint.url") => notices.push(
+            "bearer.auth.issuer.endpoint.url has no effect: bearer.auth.credentials.source must be OAUTHBEARER"
+                .to_owned(),
+        ),
+        None | Some("STATIC_TOKEN") => {}
+        Some(other) => notices.push(format!(
+            "bearer.auth.credentials.source is {other}, which has no effect: it must be STATIC_TOKEN or OAUTHBEARER"
+        )),
+    }
+    Ok(None)
+}
+
+fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SetupError> {
+    let key = format!("bearer.auth.{name}");
+    let value = keys.get(key.as_str()).copied();
+    value.ok_or_else(|| SetupError(format!("bearer.auth.credentials.source is OAUTHBEARER: {key} must be set")))
 }
 
 /// Reads the settings of TLS: the registry's own, or otherwise those of the Kafka client.

@@ -22,11 +22,13 @@ use super::{JsonSchema, Node};
 use crate::registry::difference::{Difference, Roles};
 
 /// How many pairs of parts are compared: choices in choices could have any number of them.
-const MOST_PAIRS: usize = 100_000;
+const MOST_PAIRS: usize = 200_000;
+/// How deep the comparison follows parts into each other.
+const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &JsonSchema, writer: &JsonSchema, roles: Roles<'_>, is_lenient: bool) -> Vec<Difference> {
-    let mut check = Check { reader, writer, roles, is_lenient, comparing: HashSet::new(), left: MOST_PAIRS };
+    let mut check = Check { reader, writer, roles, is_lenient, comparing: HashSet::new(), left: MOST_PAIRS, depth: 0 };
     let mut found = check.nodes(reader.root(), writer.root(), "#");
     if check.left == 0 {
         let advice = "use fewer choices within choices";
@@ -45,6 +47,7 @@ struct Check<'a> {
     /// Pairs that are being compared, by their addresses: a schema may refer to itself.
     comparing: HashSet<(usize, usize)>,
     left: usize,
+    depth: usize,
 }
 
 /// The schema of a property or an item that has none of its own.
@@ -72,8 +75,28 @@ impl<'a> Check<'a> {
         found
     }
 
+    fn spend(&mut self, pairs: usize) {
+        self.left = self.left.saturating_sub(pairs);
+    }
+
     /// Returns why values that keep all conditions of `written` do not keep `part`.
     fn part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
+        // Long paths are copied for each part, and choices that multiply are deep.
+        self.spend(if self.depth < MAX_DEPTH {
+            written.len().max(1) + path.len() / 256 + self.depth.saturating_sub(20) / 2
+        } else {
+            MOST_PAIRS
+        });
+        if self.left == 0 {
+            return Vec::new();
+        }
+        self.depth += 1;
+        let found = self.condition(part, written, path);
+        self.depth -= 1;
+        found
+    }
+
+    fn condition(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         if written.iter().any(|one| matches!(one, Part::Never)) {
             return Vec::new();
         }
@@ -92,6 +115,9 @@ impl<'a> Check<'a> {
             let Part::Choice { schemas, .. } = one else { continue };
             let mut found = Vec::new();
             for (index, schema) in schemas.iter().enumerate() {
+                if self.left == 0 {
+                    break;
+                }
                 let conditions = parts(self.writer, *schema);
                 found.extend(self.part(part, &conditions, &format!("{path}/{index}")));
             }
@@ -143,6 +169,7 @@ impl<'a> Check<'a> {
                 roles: self.roles,
                 is_lenient: self.is_lenient,
                 left: self.left,
+                depth: self.depth,
             };
             let is_excluded = turned.nodes(theirs, inner, path).is_empty();
             self.left = turned.left;
@@ -179,7 +206,10 @@ impl<'a> Check<'a> {
     fn plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let (reader, writer) = (self.roles.reader(), self.roles.writer());
         if let Some(values) = theirs.values() {
-            let wrong = values.into_iter().find(|value| !takes(ours, value));
+            let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
+            self.spend((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
+            let is_listed = |value: &Value| listed.as_ref().is_none_or(|listed| listed.contains(value));
+            let wrong = values.into_iter().find(|value| !is_listed(value) || !takes(ours, value));
             let difference = wrong.map(|value| {
                 let problem = format!("{writer} allows {value}, and {reader} does not");
                 let code = if ours.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
@@ -241,7 +271,7 @@ impl<'a> Check<'a> {
                 found.extend(self.nodes(ours, Node { document, value }, &path));
                 continue;
             }
-            let Otherwise(other) = of_name(theirs, name);
+            let Otherwise(other) = self.of_name(theirs, name);
             let is_open = other.value.as_bool() == Some(true) || other.value.as_object().is_some_and(Map::is_empty);
             if is_open && self.is_lenient {
                 continue;
@@ -267,7 +297,7 @@ impl<'a> Check<'a> {
                 continue;
             }
             let theirs = Node { document: written.map_or(0, |(document, _)| document), value };
-            let Otherwise(other) = of_name(ours, name);
+            let Otherwise(other) = self.of_name(ours, name);
             let path = format!("{path}/properties/{name}");
             let is_closed = other.value.as_bool() == Some(false);
             if is_closed && self.is_lenient {
@@ -305,6 +335,19 @@ impl<'a> Check<'a> {
         found
     }
 
+    /// Returns the schema of a property that is not listed: that of a pattern, or the one for all others.
+    fn of_name(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
+        let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
+            let mut fits = |pattern: &str| {
+                // Compiling a pattern takes as long as many pairs.
+                self.spend(100);
+                self.left > 0 && regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(name))
+            };
+            patterns.iter().find(|(pattern, _)| fits(pattern)).map(|(_, value)| Node { document, value })
+        });
+        Otherwise(matching.unwrap_or_else(|| others(plain)))
+    }
+
     fn required(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let (needed, given) = (strings(ours.get("required")), strings(theirs.get("required")));
         let known = object(ours, "properties").map(|(_, known)| known);
@@ -313,6 +356,8 @@ impl<'a> Check<'a> {
             Some(known) => known.get(name).is_some_and(|schema| schema.get("default").is_none()),
             None => true,
         };
+        self.spend((needed.len() + given.len()) / 16);
+        let given: HashSet<&str> = given.into_iter().collect();
         let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
         let (reader, writer) = (self.roles.reader(), self.roles.writer());
         missing
@@ -392,15 +437,6 @@ fn others<'a>(plain: &Plain<'a>) -> Node<'a> {
     others.unwrap_or(Node { document: 0, value: &ANYTHING })
 }
 
-/// Returns the schema of a property that is not listed: that of a pattern, or the one for all others.
-fn of_name<'a>(plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
-    let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
-        let fits = |pattern: &str| regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(name));
-        patterns.iter().find(|(pattern, _)| fits(pattern)).map(|(_, value)| Node { document, value })
-    });
-    Otherwise(matching.unwrap_or_else(|| others(plain)))
-}
-
 /// Returns whether items are described by their positions; `None` if they are not described.
 fn has_positions(plain: &Plain<'_>) -> Option<bool> {
     if plain.get("prefixItems").is_some() {
@@ -428,7 +464,7 @@ fn has_type(types: &[&str], kind: &str) -> bool {
     types.contains(&kind) || (kind == "integer" && types.contains(&"number"))
 }
 
-/// Returns whether a listed value has the type of these keywords, and is among their values.
+/// Returns whether a listed value has the type of these keywords.
 fn takes(plain: &Plain<'_>, value: &Value) -> bool {
     let kind = match value {
         Value::Null => "null",
@@ -439,6 +475,5 @@ fn takes(plain: &Plain<'_>, value: &Value) -> bool {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     };
-    let is_listed = plain.values().is_none_or(|values| values.contains(&value));
-    is_listed && plain.types().is_none_or(|types| has_type(&types, kind))
+    plain.types().is_none_or(|types| has_type(&types, kind))
 }

@@ -5,12 +5,14 @@
 //! | [`check`] | whether a text is a schema |
 //! | `parts` | a schema as conditions that all hold |
 //! | [`compatibility`] | whether all values of one schema are valid under another |
+//! | [`validate`] | whether one value is valid |
 //! | `limits` | the comparison of lengths, sizes, ranges and patterns |
 
 pub mod check;
 pub mod compatibility;
 mod limits;
 mod parts;
+pub mod validate;
 
 use serde_json::Value;
 
@@ -31,11 +33,21 @@ pub struct Node<'a> {
 }
 
 impl JsonSchema {
-    /// Parses a schema. `references` are the names and texts of the schemas that it refers to.
+    /// Parses a new schema. `references` are the names and texts of the schemas that it refers to.
     ///
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
+        let schema = JsonSchema::read(text, references)?;
+        schema.check()?;
+        Ok(schema)
+    }
+
+    /// Parses a schema that a registry has: its keywords may be invalid.
+    ///
+    /// # Errors
+    /// It is no JSON.
+    pub fn read(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
         let parse = |text: &str| -> Result<Value, String> {
             serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))
         };
@@ -44,9 +56,7 @@ impl JsonSchema {
             let document = parse(text).map_err(|problem| format!("in the referenced schema {name}: {problem}"))?;
             documents.push(((*name).to_owned(), document));
         }
-        let schema = JsonSchema { documents };
-        schema.check()?;
-        Ok(schema)
+        Ok(JsonSchema { documents })
     }
 
     /// Returns the schema itself.

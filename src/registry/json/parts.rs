@@ -1,5 +1,7 @@
 //! A JSON Schema as conditions that all must hold.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value};
 
 use super::{JsonSchema, Node};
@@ -114,21 +116,31 @@ impl<'a> Plain<'a> {
 /// Returns the conditions of a schema; none if every value is valid.
 pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
-    collect(schema, node, 0, &mut parts);
+    collect(schema, node, 0, &mut HashSet::new(), &mut parts);
     parts
 }
 
-fn collect<'a>(schema: &'a JsonSchema, node: Node<'a>, steps: usize, parts: &mut Vec<Part<'a>>) {
+fn collect<'a>(
+    schema: &'a JsonSchema,
+    node: Node<'a>,
+    steps: usize,
+    seen: &mut HashSet<usize>,
+    parts: &mut Vec<Part<'a>>,
+) {
     let object = match node.value {
         Value::Object(object) => object,
         Value::Bool(false) => return parts.push(Part::Never),
         _ => return,
     };
+    // A condition holds once, however many references lead to it.
+    if steps > 0 && !seen.insert(std::ptr::from_ref(object) as usize) {
+        return;
+    }
     if steps < MAX_STEPS
         && let Some(reference) = object.get("$ref").and_then(Value::as_str)
         && let Some(target) = schema.resolve(reference, node.document)
     {
-        collect(schema, target, steps + 1, parts);
+        collect(schema, target, steps + 1, seen, parts);
     }
     if object.keys().any(|keyword| !NOTES.contains(&keyword.as_str())) {
         parts.push(Part::Plain(Plain { objects: vec![(node.document, object)] }));
@@ -140,7 +152,7 @@ fn collect<'a>(schema: &'a JsonSchema, node: Node<'a>, steps: usize, parts: &mut
     for (keyword, value) in object {
         match keyword.as_str() {
             "allOf" if steps < MAX_STEPS => {
-                nodes(value).into_iter().for_each(|inner| collect(schema, inner, steps + 1, parts));
+                nodes(value).into_iter().for_each(|inner| collect(schema, inner, steps + 1, seen, parts));
             }
             "anyOf" | "oneOf" => parts.push(Part::Choice { schemas: nodes(value), is_exact: keyword == "oneOf" }),
             "not" => parts.push(Part::Not(Node { value, ..node })),

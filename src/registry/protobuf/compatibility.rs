@@ -17,7 +17,7 @@ use crate::registry::difference::{Difference, Roles};
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: Roles<'_>) -> Vec<Difference> {
-    let mut check = Check { reader, writer, roles, compared: HashSet::new(), found: Vec::new() };
+    let mut check = Check { reader, writer, roles, compared: HashSet::new(), waiting: Vec::new(), found: Vec::new() };
     let (ours, theirs) = (&reader.file().package, &writer.file().package);
     if ours != theirs {
         let problem = format!("the package is {ours:?} in {} and {theirs:?} in {}", roles.reader(), roles.writer());
@@ -25,6 +25,13 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: Roles<'_>)
     }
     let scopes = (ours.clone(), theirs.clone());
     check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
+    while let Some((scopes, path)) = check.waiting.pop() {
+        if let (Some(Found::Message(ours)), Some(Found::Message(theirs))) =
+            (reader.get(&scopes.0), writer.get(&scopes.1))
+        {
+            check.message(ours, theirs, &scopes, &path);
+        }
+    }
     check.found
 }
 
@@ -81,6 +88,8 @@ struct Check<'a> {
     roles: Roles<'a>,
     /// Messages of imported files that were compared already.
     compared: HashSet<(String, String)>,
+    /// Those that are not compared yet, with their paths: they may refer to each other in a chain of any length.
+    waiting: Vec<(Scopes, String)>,
     found: Vec<Difference>,
 }
 
@@ -94,9 +103,10 @@ impl Check<'_> {
     }
 
     fn messages(&mut self, ours: &[Message], theirs: &[Message], scopes: &Scopes, path: &str) {
-        for written in theirs {
+        let by_name: HashMap<&String, &Message> = ours.iter().rev().map(|message| (&message.name, message)).collect();
+        for written in theirs.iter().filter(|written| !written.is_map_entry()) {
             let path = format!("{path}/{}", written.name);
-            match ours.iter().find(|message| message.name == written.name) {
+            match by_name.get(&written.name) {
                 Some(message) => {
                     let scopes = (full(&scopes.0, &message.name), full(&scopes.1, &written.name));
                     self.message(message, written, &scopes, &path);
@@ -136,6 +146,8 @@ impl Check<'_> {
                 None => {}
             }
         }
+        let stays = |old: &&Field| known.get(&old.number).is_some_and(|field| field.oneof.is_some());
+        let staying: HashSet<usize> = theirs.fields.iter().filter(stays).filter_map(|old| old.oneof).collect();
         for old in theirs.fields.iter().filter(|old| !known.contains_key(&old.number)) {
             let (name, path) = (&old.name, format!("{path}/{}", old.number));
             if old.label == Some(Label::Required) {
@@ -143,12 +155,7 @@ impl Check<'_> {
                 self.add("REQUIRED_FIELD_REMOVED", &path, problem, "keep it", "make it optional");
             }
             // The others of its oneof are still in one.
-            let stays = theirs.fields.iter().any(|other| {
-                other.oneof.is_some()
-                    && other.oneof == old.oneof
-                    && known.get(&other.number).is_some_and(|field| field.oneof.is_some())
-            });
-            if stays {
+            if old.oneof.is_some_and(|oneof| staying.contains(&oneof)) {
                 let problem = format!("field {name} of a oneof in {writer} is missing in {reader}");
                 self.add("ONEOF_FIELD_REMOVED", &path, problem, "keep it", "leave it out of the oneof");
             }
@@ -226,10 +233,8 @@ impl Check<'_> {
         {
             return;
         }
-        if let (Some(Found::Message(message)), Some(Found::Message(written))) = (reader.get(ours), writer.get(theirs)) {
-            let scopes = (ours.to_owned(), theirs.to_owned());
-            self.message(message, written, &scopes, &format!("/{}", local(reader, ours).replace('.', "/")));
-        }
+        let path = format!("/{}", local(reader, ours).replace('.', "/"));
+        self.waiting.push(((ours.to_owned(), theirs.to_owned()), path));
     }
 }
 

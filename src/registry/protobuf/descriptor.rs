@@ -4,22 +4,17 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::file::{
-    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
-    ProtoFile, ProtoOption, Scalar, Service, Syntax,
-};
+use super::file::{Constant, Enum, Field, FieldType, ImportKind, Label, Message, ProtoOption, Scalar, Service, Syntax};
 use super::names::{Found, ProtoSchema, full};
 use super::options::{self, Of};
-use super::wire::{Reader, Value, put_bytes, put_number};
+use super::wire::{put_bytes, put_number};
 
 /// The numbers of types that are no scalars.
-const GROUP: u64 = 10;
-const MESSAGE: u64 = 11;
-const ENUM: u64 = 14;
+pub(super) const GROUP: u64 = 10;
+pub(super) const MESSAGE: u64 = 11;
+pub(super) const ENUM: u64 = 14;
 /// The number of the first edition after proto3.
-const EDITIONS: [(&str, u64); 3] = [("2023", 1000), ("2024", 1001), ("2026", 1002)];
-/// How deep messages may contain each other.
-const MAX_DEPTH: usize = 32;
+pub(super) const EDITIONS: [(&str, u64); 3] = [("2023", 1000), ("2024", 1001), ("2026", 1002)];
 
 impl ProtoSchema {
     /// Returns the file as a descriptor in base64.
@@ -102,7 +97,9 @@ impl Writer<'_> {
             put_bytes(&mut out, 3, &self.message(inner, &full(scope, &inner.name)));
         }
         for field in &message.fields {
-            if let FieldType::Map(key, value) = &field.kind {
+            if let FieldType::Map(key, value) = &field.kind
+                && self.schema.get(&full(scope, &entry_name(&field.name))).is_none()
+            {
                 put_bytes(&mut out, 3, &self.map_entry(field, *key, value, scope));
             }
         }
@@ -227,7 +224,7 @@ impl Writer<'_> {
 }
 
 /// Returns the name of the message that a map's entries have.
-fn entry_name(field: &str) -> String {
+pub(super) fn entry_name(field: &str) -> String {
     let words = field.split('_').map(|word| {
         let mut letters = word.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
@@ -259,213 +256,6 @@ fn enum_type(of_values: &Enum) -> Vec<u8> {
     out
 }
 
-impl ProtoFile {
-    /// Parses a descriptor in base64. Returns `None` if the text is no base64: then it is the text of a file.
-    pub fn from_base64(text: &str) -> Option<Result<ProtoFile, String>> {
-        let bytes = STANDARD.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty())?;
-        Some(decode_file(&bytes).map_err(|problem| format!("the descriptor is invalid: {problem}")))
-    }
-}
-
-type Decoded<T> = Result<T, &'static str>;
-
-/// Calls `each` with all fields of a message.
-fn each<'a>(bytes: &'a [u8], mut each: impl FnMut(u32, Value<'a>) -> Decoded<()>) -> Decoded<()> {
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.field()? {
-        each(number, value)?;
-    }
-    Ok(())
-}
-
-fn text(bytes: &[u8]) -> Decoded<String> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8")
-}
-
-fn number(value: u64) -> i32 {
-    // Protobuf takes the lower half of a number that is too large.
-    value as i32
-}
-
-fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
-    let mut file = ProtoFile::default();
-    let (mut public, mut weak, mut edition) = (Vec::new(), Vec::new(), 0);
-    let mut messages = Vec::new();
-    each(bytes, |field, value| {
-        match (field, value) {
-            (2, Value::Bytes(bytes)) => file.package = text(bytes)?,
-            (3, Value::Bytes(bytes)) => file.imports.push(Import { path: text(bytes)?, kind: None }),
-            (4, Value::Bytes(bytes)) => messages.push(bytes),
-            (5, Value::Bytes(bytes)) => file.enums.push(decode_enum(bytes)?),
-            (6, Value::Bytes(bytes)) => file.services.push(decode_service(bytes)?),
-            (7, Value::Bytes(bytes)) => add_extension(&mut file.extensions, bytes)?,
-            (8, Value::Bytes(bytes)) => file.options = options::decode(bytes, Of::File)?,
-            (10, Value::Varint(index)) => public.push(index),
-            (11, Value::Varint(index)) => weak.push(index),
-            (12, Value::Bytes(b"proto3")) => file.syntax = Syntax::Proto3,
-            (14, Value::Varint(number)) => edition = number,
-            _ => {}
-        }
-        Ok(())
-    })?;
-    if edition > 0 {
-        let name = EDITIONS.iter().find(|(_, number)| *number == edition).map_or("2023", |(name, _)| name);
-        file.syntax = Syntax::Edition(name.to_owned());
-    }
-    for (indexes, kind) in [(public, ImportKind::Public), (weak, ImportKind::Weak)] {
-        for index in indexes {
-            let import = usize::try_from(index).ok().and_then(|index| file.imports.get_mut(index));
-            import.ok_or("an import is missing")?.kind = Some(kind);
-        }
-    }
-    let has_labels = file.syntax == Syntax::Proto2;
-    for bytes in messages {
-        file.messages.push(decode_message(bytes, has_labels, 0)?.0);
-    }
-    Ok(file)
-}
-
-/// A field as its descriptor has it.
-struct RawField {
-    field: Field,
-    extendee: String,
-    is_own_oneof: bool,
-}
-
-/// Returns a message, and whether it is the entry of a map. `has_labels` says whether each field is written with a label.
-fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<(Message, bool)> {
-    if depth > MAX_DEPTH {
-        return Err("messages contain each other too deep");
-    }
-    let (mut message, mut fields, mut entries) = (Message::default(), Vec::new(), Vec::new());
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
-        match field {
-            1 => message.name = text(bytes)?,
-            2 => fields.push(decode_field(bytes)?),
-            3 => match decode_message(bytes, has_labels, depth + 1)? {
-                (entry, true) => entries.push(entry),
-                (inner, false) => message.messages.push(inner),
-            },
-            4 => message.enums.push(decode_enum(bytes)?),
-            5 => message.extension_ranges.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
-            6 => add_extension(&mut message.extensions, bytes)?,
-            7 => message.options = options::decode(bytes, Of::Message)?,
-            8 => {
-                let mut oneof = Oneof::default();
-                each(bytes, |field, value| {
-                    if let (1, Value::Bytes(bytes)) = (field, value) {
-                        oneof.name = text(bytes)?;
-                    }
-                    Ok(())
-                })?;
-                message.oneofs.push(oneof);
-            }
-            9 => message.reserved.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
-            10 => message.reserved_names.push(text(bytes)?),
-            _ => {}
-        }
-        Ok(())
-    })?;
-    let is_entry = message.options.iter().any(|option| option.name == "map_entry");
-    for RawField { mut field, is_own_oneof, .. } in fields {
-        if is_own_oneof {
-            field.oneof = None;
-        } else if field.oneof.is_some() || (!has_labels && field.label == Some(Label::Optional)) {
-            // Every field has a label in a descriptor, also those that are written without one.
-            field.label = None;
-        }
-        if field.oneof.is_some_and(|index| index >= message.oneofs.len()) {
-            return Err("a oneof is missing");
-        }
-        if let FieldType::Named(name) = &field.kind
-            && let Some(entry) = entries.iter().find(|entry| name.rsplit('.').next() == Some(&entry.name))
-            && let [key, value] = entry.fields.as_slice()
-            && let FieldType::Scalar(key) = key.kind
-        {
-            (field.label, field.kind) = (None, FieldType::Map(key, Box::new(value.kind.clone())));
-        }
-        message.fields.push(field);
-    }
-    // The oneofs of single optional fields are not written.
-    let used = |index: usize| message.fields.iter().any(|field| field.oneof == Some(index));
-    let last = (0..message.oneofs.len()).rev().find(|index| used(*index)).map_or(0, |index| index + 1);
-    message.oneofs.truncate(last);
-    Ok((message, is_entry))
-}
-
-fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
-    let mut range = (0, 0);
-    each(bytes, |field, value| {
-        match (field, value) {
-            (1, Value::Varint(start)) => range.0 = number(start),
-            (2, Value::Varint(end)) => range.1 = number(end),
-            _ => {}
-        }
-        Ok(())
-    })?;
-    Ok(range)
-}
-
-fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
-    let (mut code, mut type_name) = (0, String::new());
-    let mut raw = RawField {
-        field: Field {
-            name: String::new(),
-            number: 0,
-            label: Some(Label::Optional),
-            kind: FieldType::Scalar(Scalar::Int32),
-            oneof: None,
-            doc: String::new(),
-            options: Vec::new(),
-        },
-        extendee: String::new(),
-        is_own_oneof: false,
-    };
-    let mut own = Vec::new();
-    each(bytes, |field, value| {
-        match (field, value) {
-            (1, Value::Bytes(bytes)) => raw.field.name = text(bytes)?,
-            (2, Value::Bytes(bytes)) => raw.extendee = text(bytes)?,
-            (3, Value::Varint(value)) => raw.field.number = number(value),
-            (4, Value::Varint(label)) => {
-                raw.field.label = Some(match label {
-                    2 => Label::Required,
-                    3 => Label::Repeated,
-                    _ => Label::Optional,
-                });
-            }
-            (5, Value::Varint(kind)) => code = kind,
-            (6, Value::Bytes(bytes)) => type_name = text(bytes)?,
-            (7, Value::Bytes(bytes)) => own.push(("default", bytes)),
-            (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, Of::Field)?,
-            (9, Value::Varint(index)) => raw.field.oneof = usize::try_from(index).ok(),
-            (10, Value::Bytes(bytes)) => own.push(("json_name", bytes)),
-            (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
-            _ => {}
-        }
-        Ok(())
-    })?;
-    raw.field.kind = match code {
-        GROUP => FieldType::Group(type_name.rsplit('.').next().unwrap_or_default().to_owned()),
-        MESSAGE | ENUM => FieldType::Named(type_name),
-        code => FieldType::Scalar(Scalar::from_code(code).ok_or("a field has an unknown type")?),
-    };
-    let is_text = matches!(raw.field.kind, FieldType::Scalar(Scalar::String | Scalar::Bytes));
-    for (name, value) in own {
-        if name == "json_name" && value == json_name(&raw.field.name).as_bytes() {
-            // The compiler fills it in.
-            continue;
-        }
-        let value = match name == "json_name" || is_text {
-            true => Constant::Text(value.to_vec()),
-            false => Constant::Word(text(value)?),
-        };
-        raw.field.options.push(ProtoOption { name: name.to_owned(), value });
-    }
-    Ok(raw)
-}
-
 /// Returns the name that a field has in JSON.
 pub fn json_name(field: &str) -> String {
     let (mut name, mut is_first) = (String::new(), false);
@@ -479,77 +269,10 @@ pub fn json_name(field: &str) -> String {
     name
 }
 
-fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
-    let RawField { field, extendee: of, .. } = decode_field(bytes)?;
-    match extensions.last_mut().filter(|last| last.of == of) {
-        Some(last) => last.fields.push(field),
-        None => extensions.push(Extension { of, fields: vec![field] }),
-    }
-    Ok(())
-}
-
-fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
-    let mut of_values = Enum::default();
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
-        match field {
-            1 => of_values.name = text(bytes)?,
-            2 => {
-                let mut one = EnumValue::default();
-                each(bytes, |field, value| {
-                    match (field, value) {
-                        (1, Value::Bytes(bytes)) => one.name = text(bytes)?,
-                        (2, Value::Varint(value)) => one.number = number(value),
-                        (3, Value::Bytes(bytes)) => one.options = options::decode(bytes, Of::EnumValue)?,
-                        _ => {}
-                    }
-                    Ok(())
-                })?;
-                of_values.values.push(one);
-            }
-            3 => of_values.options = options::decode(bytes, Of::Enum)?,
-            4 => of_values.reserved.push(decode_range(bytes)?),
-            5 => of_values.reserved_names.push(text(bytes)?),
-            _ => {}
-        }
-        Ok(())
-    })?;
-    Ok(of_values)
-}
-
-fn decode_service(bytes: &[u8]) -> Decoded<Service> {
-    let mut service = Service::default();
-    each(bytes, |field, value| {
-        let Value::Bytes(bytes) = value else { return Ok(()) };
-        match field {
-            1 => service.name = text(bytes)?,
-            2 => {
-                let mut method = Method::default();
-                each(bytes, |field, value| {
-                    match (field, value) {
-                        (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
-                        (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
-                        (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
-                        (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, Of::Service)?,
-                        (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
-                        (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
-                        _ => {}
-                    }
-                    Ok(())
-                })?;
-                service.methods.push(method);
-            }
-            3 => service.options = options::decode(bytes, Of::Service)?,
-            _ => {}
-        }
-        Ok(())
-    })?;
-    Ok(service)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::registry::protobuf::ProtoFile;
 
     /// Returns a file after it was a descriptor.
     fn round(text: &str) -> String {

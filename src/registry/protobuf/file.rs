@@ -273,6 +273,22 @@ pub struct Method {
     pub options: Vec<ProtoOption>,
 }
 
+impl Message {
+    /// Returns whether it is the type of a map's entries.
+    pub fn is_map_entry(&self) -> bool {
+        self.options.iter().any(|option| option.name == "map_entry" && option.value.to_string() == "true")
+    }
+
+    /// Checks that comparing each field with each oneof, reservation and inner message is little work.
+    pub(super) fn check_size(&self) -> Result<(), &'static str> {
+        let ranges = self.reserved.len() + self.reserved_names.len() + self.extension_ranges.len();
+        match (self.fields.len() + self.extensions.len()) * (self.oneofs.len() + self.messages.len() + ranges) {
+            ..=20_000_000 => Ok(()),
+            _ => Err("a message has too many fields for its oneofs, reservations and inner messages: split it"),
+        }
+    }
+}
+
 impl Field {
     /// Returns whether it has any number of values; a map does not count.
     pub fn is_repeated(&self) -> bool {

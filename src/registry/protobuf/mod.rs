@@ -5,7 +5,7 @@
 //! | `file` | the content of a `.proto` file |
 //! | [`tokens`], [`parse`] | from text to a file |
 //! | [`text`] | from a file to its text |
-//! | [`descriptor`], [`options`] | a file as `FileDescriptorProto`, in which some clients send and request it |
+//! | [`descriptor`], `from_descriptor`, [`options`] | a file as `FileDescriptorProto`, in which some clients send and request it |
 //! | [`names`] | a file with its imports, and what its type names mean |
 //! | [`well_known`] | the files that every compiler includes |
 //! | [`compatibility`] | the rules for changes |
@@ -14,6 +14,7 @@
 pub mod compatibility;
 pub mod descriptor;
 pub mod file;
+mod from_descriptor;
 pub mod names;
 pub mod options;
 pub mod parse;

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use super::file::{Enum, FieldType, Message, ProtoFile};
+use super::descriptor::entry_name;
+use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
+use super::options::{custom, feature};
 use super::well_known;
 
 /// How many files a schema may import, with their own imports.
@@ -15,6 +17,10 @@ pub struct ProtoSchema {
     files: Vec<(String, ProtoFile)>,
     /// The types, by their full names.
     types: HashMap<String, Place>,
+    /// The file itself as it was written: in `files`, a repeated field of map entries is a map.
+    written: ProtoFile,
+    /// The fields that extensions add, by the full name of their message. The names of their types are absolute.
+    added: HashMap<String, Vec<Field>>,
 }
 
 /// Where a type is.
@@ -63,14 +69,115 @@ impl ProtoSchema {
             }
             at += 1;
         }
+        let written = files[0].1.clone();
+        files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));
         let mut types = HashMap::new();
         for (index, (_, file)) in files.iter().enumerate() {
             let mut path = Vec::new();
             collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
-        let schema = ProtoSchema { files, types };
+        let mut schema = ProtoSchema { files, types, written, added: HashMap::new() };
         schema.check()?;
+        let mut added = HashMap::new();
+        for (_, file) in &schema.files {
+            schema.add_extensions(&mut added, &file.package, &file.extensions, &file.messages);
+        }
+        schema.added = added;
         Ok(schema)
+    }
+
+    fn add_extensions(
+        &self,
+        added: &mut HashMap<String, Vec<Field>>,
+        scope: &str,
+        own: &[Extension],
+        inner: &[Message],
+    ) {
+        for (extension, field) in own.iter().flat_map(|it| it.fields.iter().map(move |field| (it, field))) {
+            let Some(of) = self.resolve(&extension.of, scope) else { continue };
+            let mut field = field.clone();
+            if let FieldType::Named(name) | FieldType::Group(name) = &mut field.kind {
+                let Some(absolute) = self.resolve(name, scope) else { continue };
+                *name = format!(".{absolute}");
+            }
+            // As in Protobuf's JSON, which keeps it apart from the message's own fields.
+            field.name = format!("[{}]", full(scope, &field.name));
+            field.label = field.label.or(Some(Label::Optional));
+            added.entry(of.to_owned()).or_default().push(field);
+        }
+        for message in inner {
+            self.add_extensions(added, &full(scope, &message.name), &message.extensions, &message.messages);
+        }
+    }
+
+    /// Returns the fields of a message, and then those that extensions add to it.
+    pub fn fields<'a>(&'a self, name: &str, message: &'a Message) -> impl Iterator<Item = &'a Field> + use<'a> {
+        message.fields.iter().chain(self.added.get(name).into_iter().flatten())
+    }
+
+    /// Returns the value of a feature of editions for a field of the message `scope`, if the schema sets it.
+    pub fn feature<'a>(&'a self, scope: &str, field: &'a Field, name: &str) -> Option<&'a str> {
+        let file = self.file_of(scope);
+        let is_edition = matches!(file.syntax, Syntax::Edition(_));
+        is_edition.then(|| feature(&field.options, name).or_else(|| feature(&file.options, name))).flatten()
+    }
+
+    /// Returns whether a scalar field of the message `scope` that was not sent differs from one with its default.
+    pub fn has_presence(&self, scope: &str, field: &Field) -> bool {
+        let is_implicit = self.file_of(scope).syntax == Syntax::Proto3
+            || self.feature(scope, field, "field_presence") == Some("IMPLICIT");
+        !is_implicit || field.oneof.is_some() || field.label == Some(Label::Optional)
+    }
+
+    /// Returns the file itself as it was written.
+    pub fn written(&self) -> &ProtoFile {
+        &self.written
+    }
+
+    /// Returns the options of the file itself that its descriptor lacks, each with the part that has it.
+    pub fn custom_options(&self) -> Vec<(String, Vec<(String, String)>)> {
+        let (file, mut found) = (self.file(), Vec::new());
+        let mut add = |scope: &str, name: &str, options: &[ProtoOption]| {
+            let options = custom(options);
+            if !options.is_empty() {
+                found.push((full(scope, name), options));
+            }
+        };
+        add("", "", &file.options);
+        for service in &file.services {
+            add("", &service.name, &service.options);
+            service.methods.iter().for_each(|method| add(&service.name, &method.name, &method.options));
+        }
+        let mut waiting = vec![(String::new(), &file.messages, &file.enums, &file.extensions)];
+        while let Some((scope, messages, enums, extensions)) = waiting.pop() {
+            extensions.iter().flat_map(|it| &it.fields).for_each(|field| add(&scope, &field.name, &field.options));
+            for of_values in enums {
+                add(&scope, &of_values.name, &of_values.options);
+                of_values.values.iter().for_each(|value| add(&scope, &value.name, &value.options));
+            }
+            for message in messages {
+                let name = full(&scope, &message.name);
+                add(&scope, &message.name, &message.options);
+                message.fields.iter().for_each(|field| add(&name, &field.name, &field.options));
+                message.oneofs.iter().for_each(|oneof| add(&name, &oneof.name, &oneof.options));
+                waiting.push((name, &message.messages, &message.enums, &message.extensions));
+            }
+        }
+        found
+    }
+
+    /// Returns the descriptor of the file with the entries of maps after the other inner messages, as `map<,>` has them.
+    pub fn descriptor_of_text(&self) -> Vec<u8> {
+        fn entries_last(message: &mut Message) {
+            message.messages.sort_by_key(Message::is_map_entry);
+            message.messages.iter_mut().for_each(entries_last);
+        }
+        let mut schema = self.clone();
+        schema.files[0].1.messages.iter_mut().for_each(entries_last);
+        schema.types.retain(|_, place| place.file > 0);
+        let file = &schema.files[0].1;
+        collect(&mut schema.types, 0, &file.package, &file.messages, &file.enums, &mut Vec::new());
+        schema.descriptor()
     }
 
     /// Returns the file itself.
@@ -80,7 +187,7 @@ impl ProtoSchema {
 
     /// Returns the file as it is stored, in normal form if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        if normalize { self.file().clone().normalized().text() } else { self.file().text() }
+        if normalize { self.written.clone().normalized().text() } else { self.written.text() }
     }
 
     /// Returns the type with this full name.
@@ -166,6 +273,28 @@ impl ProtoSchema {
 /// Returns a name in its package or message.
 pub fn full(scope: &str, name: &str) -> String {
     if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") }
+}
+
+/// Gives the type `map` to the repeated fields of a message whose entries are messages in it, as descriptors have maps.
+pub(super) fn find_maps(message: &mut Message) {
+    let entries: HashMap<&String, &Message> =
+        message.messages.iter().filter(|inner| inner.is_map_entry()).map(|entry| (&entry.name, entry)).collect();
+    for field in message.fields.iter_mut().filter(|field| field.is_repeated() && !entries.is_empty()) {
+        if let FieldType::Named(name) = &field.kind
+            && let Some(entry) = entries.get(&entry_name(&field.name))
+            && name.rsplit('.').next() == Some(&entry.name)
+            && let [key, value] = entry.fields.as_slice()
+            && let FieldType::Scalar(key) = key.kind
+            && !matches!(value.kind, FieldType::Map(..))
+        {
+            (field.label, field.kind) = (None, FieldType::Map(key, Box::new(value.kind.clone())));
+        }
+    }
+}
+
+fn find_all_maps(message: &mut Message) {
+    find_maps(message);
+    message.messages.iter_mut().for_each(find_all_maps);
 }
 
 fn parse(text: &str) -> Result<ProtoFile, String> {

@@ -1,8 +1,11 @@
 //! The options that descriptors have as numbered fields.
 //!
-//! Options that a schema defines itself, in parentheses, are in its text only.
+//! Options that a schema defines itself, in parentheses, are in its text only. The exception is Confluent's `Meta`, which
+//! is read from descriptors.
 
 use super::file::{Constant, ProtoOption};
+use super::text::quoted;
+use super::tokens::{TokenKind, tokens};
 use super::wire::{self, Reader, Value};
 
 /// How the value of an option is encoded.
@@ -68,6 +71,112 @@ const TABLE: &[(Of, &str, u32, Kind)] = &[
     (Of::Service, "idempotency_level", 34, Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"])),
 ];
 
+/// The features of editions, in the order of their numbers, each with its values from 1 on.
+const FEATURES: [(&str, &[&str]); 6] = [
+    ("field_presence", &["EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"]),
+    ("enum_type", &["OPEN", "CLOSED"]),
+    ("repeated_field_encoding", &["PACKED", "EXPANDED"]),
+    ("utf8_validation", &["", "VERIFY", "NONE"]),
+    ("message_encoding", &["LENGTH_PREFIXED", "DELIMITED"]),
+    ("json_format", &["ALLOW", "LEGACY_BEST_EFFORT"]),
+];
+/// The number of Confluent's option with the tags and parameters of a part.
+const META: u32 = 1088;
+
+impl Of {
+    /// Returns the number of the option `features`, and the name of Confluent's option.
+    fn extras(self) -> Option<(u32, &'static str)> {
+        match self {
+            Of::File => Some((50, "(confluent.file_meta)")),
+            Of::Message => Some((12, "(confluent.message_meta)")),
+            Of::Field => Some((21, "(confluent.field_meta)")),
+            Of::Enum => Some((7, "(confluent.enum_meta)")),
+            Of::EnumValue => Some((2, "(confluent.enum_value_meta)")),
+            Of::Service => None,
+        }
+    }
+}
+
+/// Returns the value of a feature of editions, such as `field_presence`, if these options set it.
+pub fn feature<'a>(options: &'a [ProtoOption], name: &str) -> Option<&'a str> {
+    options.iter().rev().find_map(|option| match (option.name.strip_prefix("features")?, &option.value) {
+        (own, Constant::Word(word)) if own.strip_prefix('.') == Some(name) => Some(word.as_str()),
+        ("", Constant::Message(inside)) => inside.split(' ').skip_while(|token| *token != name).nth(2),
+        _ => None,
+    })
+}
+
+/// Returns the options that descriptors lack, as pairs of a path and a value in the order of their paths. So
+/// `(a).b = 1` and `(a) = { b: 1 }` are equal.
+pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for option in options.iter().filter(|option| option.name.contains('(')) {
+        let mut path = vec![option.name.replace("(.", "(")];
+        let Constant::Message(inside) = &option.value else {
+            found.push((path.concat(), option.value.to_string()));
+            continue;
+        };
+        // The name of the field whose value is next, the names of the open messages, and whether a list is open.
+        let (mut name, mut in_list, mut last) = (String::new(), Vec::new(), TokenKind::Sign(','));
+        let (mut is_list, mut sign) = (false, "");
+        for token in tokens(inside).unwrap_or_default() {
+            let value = match &token.kind {
+                TokenKind::Word(word) if !is_list && !matches!(last, TokenKind::Sign(':' | '-')) => {
+                    name = format!(".{word}");
+                    None
+                }
+                TokenKind::Word(text) | TokenKind::Number(text) => Some(format!("{}{text}", std::mem::take(&mut sign))),
+                TokenKind::Text(text) => Some(quoted(text)),
+                TokenKind::Sign(mark) => {
+                    match mark {
+                        '{' | '<' => {
+                            path.push(name.clone());
+                            in_list.push(std::mem::take(&mut is_list));
+                        }
+                        '}' | '>' if path.len() > 1 => {
+                            (name, is_list) = (path.pop().unwrap_or_default(), in_list.pop().unwrap_or_default());
+                        }
+                        '[' => is_list = matches!(last, TokenKind::Sign(':') | TokenKind::Word(_)),
+                        ']' => is_list = false,
+                        '-' => sign = "-",
+                        _ => {}
+                    }
+                    None
+                }
+            };
+            // The innermost names are enough to keep values apart.
+            found.extend(value.map(|value| (path[path.len().saturating_sub(8)..].concat() + &name, value)));
+            last = token.kind;
+        }
+    }
+    found.sort_by(|one, other| one.0.cmp(&other.0));
+    found
+}
+
+/// Returns Confluent's `Meta` as the content of an option.
+fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
+    let (mut parts, mut params, mut reader) = (Vec::new(), Vec::new(), Reader::new(bytes));
+    while let Some(field) = reader.field()? {
+        match field {
+            (1, Value::Bytes(text)) => parts.push(format!("doc : {}", quoted(text))),
+            (3, Value::Bytes(text)) => parts.push(format!("tags : {}", quoted(text))),
+            (2, Value::Bytes(entry)) => {
+                let (mut pair, mut entry) = ([&[][..]; 2], Reader::new(entry));
+                while let Some(field) = entry.field()? {
+                    if let (number @ (1 | 2), Value::Bytes(text)) = field {
+                        pair[number as usize - 1] = text;
+                    }
+                }
+                params.push(format!("params : {{ key : {} value : {} }}", quoted(pair[0]), quoted(pair[1])));
+            }
+            _ => {}
+        }
+    }
+    // The entries of a map come in any order.
+    params.sort();
+    Ok([parts, params].concat().join(" "))
+}
+
 /// Writes those options that descriptors know.
 pub(super) fn encode(options: &[ProtoOption], of: Of) -> Vec<u8> {
     let mut out = Vec::new();
@@ -86,6 +195,15 @@ pub(super) fn encode(options: &[ProtoOption], of: Of) -> Vec<u8> {
             _ => {}
         }
     }
+    let mut features = Vec::new();
+    for ((name, values), number) in FEATURES.iter().zip(1..) {
+        if let Some(index) = feature(options, name).and_then(|own| values.iter().position(|value| *value == own)) {
+            wire::put_number(&mut features, number, index as u64 + 1);
+        }
+    }
+    if let Some((number, _)) = of.extras().filter(|_| !features.is_empty()) {
+        wire::put_bytes(&mut out, number, &features);
+    }
     out
 }
 
@@ -94,6 +212,24 @@ pub(super) fn decode(bytes: &[u8], of: Of) -> Result<Vec<ProtoOption>, &'static 
     let mut options = Vec::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.field()? {
+        match (of.extras(), value) {
+            (Some((features, _)), Value::Bytes(bytes)) if number == features => {
+                let mut reader = Reader::new(bytes);
+                while let Some((number, value)) = reader.field()? {
+                    if let (Some((name, values)), Value::Varint(value @ 1..=3)) =
+                        (FEATURES.get(number as usize - 1), value)
+                        && let Some(word) = values.get(value as usize - 1).filter(|word| !word.is_empty())
+                    {
+                        let value = Constant::Word((*word).to_owned());
+                        options.push(ProtoOption { name: format!("features.{name}"), value });
+                    }
+                }
+            }
+            (Some((_, name)), Value::Bytes(bytes)) if number == META => {
+                options.push(ProtoOption { name: name.to_owned(), value: Constant::Message(decode_meta(bytes)?) });
+            }
+            _ => {}
+        }
         let known = TABLE.iter().find(|(owner, _, known, _)| *owner == of && *known == number);
         let Some((_, name, _, kind)) = known else { continue };
         let value = match (kind, value) {

@@ -166,7 +166,7 @@ impl Parser {
                 "enum" => file.enums.push(self.enum_type(doc)?),
                 "service" => file.services.push(self.service(doc)?),
                 "extend" => {
-                    let extension = self.extension(&mut file.messages)?;
+                    let extension = self.extension(&mut file.messages, 0)?;
                     file.extensions.push(extension);
                 }
                 // A visibility of an edition.
@@ -282,7 +282,7 @@ impl Parser {
                 }
                 "extend" if has_braces => {
                     self.at += 1;
-                    let extension = self.extension(&mut message.messages)?;
+                    let extension = self.extension(&mut message.messages, depth)?;
                     message.extensions.push(extension);
                 }
                 "oneof" if has_braces => {
@@ -314,6 +314,7 @@ impl Parser {
                 }
             }
         }
+        message.check_size()?;
         check(&message)?;
         Ok(message)
     }
@@ -362,10 +363,14 @@ impl Parser {
         }
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
-            self.sign('=')?;
+            // Stored schemas may have `group Name name = 1;` in an extension, with the message beside it.
+            let has_body = self.is_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
             let number = self.integer()?;
             let options = self.inline_options()?;
-            messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?);
+            match has_body {
+                true => messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?),
+                false => self.sign(';')?,
+            }
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });
         }
@@ -398,14 +403,14 @@ impl Parser {
         Ok(Field { name, number, label, kind, oneof, doc, options })
     }
 
-    fn extension(&mut self, messages: &mut Vec<Message>) -> Result<Extension, String> {
+    fn extension(&mut self, messages: &mut Vec<Message>, depth: usize) -> Result<Extension, String> {
         let of = self.word()?;
         let mut fields = Vec::new();
         self.sign('{')?;
         while !self.is_sign('}') {
             let doc = self.doc();
             if !self.is_sign(';') {
-                fields.push(self.field(doc, None, messages, 0)?);
+                fields.push(self.field(doc, None, messages, depth)?);
             }
         }
         Ok(Extension { of, fields })

@@ -1,5 +1,6 @@
 //! Writes a `.proto` file: the same file always has the same text.
 
+use std::collections::HashMap;
 use std::fmt::{self, Write};
 
 use super::file::{
@@ -41,6 +42,42 @@ fn normalize(message: &mut Message) {
 struct Writer {
     text: String,
     depth: usize,
+}
+
+/// The messages and extensions of a file or a message, while they are written.
+struct Inner<'a> {
+    messages: &'a [Message],
+    extensions: &'a [Extension],
+    /// The messages that are groups, by their indexes, each with its extension if it is in one.
+    groups: HashMap<usize, Option<usize>>,
+    /// The message of each group, by the address of its field. A message is the body of one field at most.
+    bodies: HashMap<*const Field, usize>,
+    is_written: Vec<bool>,
+    /// The index of the next message.
+    next: usize,
+}
+
+impl<'a> Inner<'a> {
+    fn of(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
+        let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
+        let added =
+            extensions.iter().zip(0..).flat_map(|(it, at)| it.fields.iter().map(move |field| (field, Some(at))));
+        let (mut groups, mut bodies) = (HashMap::new(), HashMap::new());
+        for (field, extension) in fields.iter().map(|field| (field, None)).chain(added) {
+            if let FieldType::Group(name) = &field.kind
+                && let Some(index) = by_name.remove(name)
+            {
+                groups.insert(index, extension);
+                bodies.insert(std::ptr::from_ref(field), index);
+            }
+        }
+        Inner { messages, extensions, groups, bodies, is_written: vec![false; extensions.len()], next: 0 }
+    }
+
+    /// Returns the index of a field's message, if the field is a group.
+    fn group(&self, field: &Field) -> Option<usize> {
+        self.bodies.get(&std::ptr::from_ref(field)).copied()
+    }
 }
 
 impl Writer {
@@ -93,15 +130,13 @@ impl Writer {
             self.text.push('\n');
         }
         self.options(&file.options)?;
-        for message in &file.messages {
-            self.text.push('\n');
-            self.message(message)?;
-        }
+        let mut inner = Inner::of(&file.messages, &[], &file.extensions);
+        self.messages_before(file.messages.len(), &mut inner)?;
         for of_values in &file.enums {
             self.text.push('\n');
             self.enum_type(of_values)?;
         }
-        self.extensions(&file.extensions)?;
+        self.other_extensions(&inner)?;
         for service in &file.services {
             self.text.push('\n');
             self.service(service)?;
@@ -128,39 +163,63 @@ impl Writer {
         for (first, last) in &message.extension_ranges {
             writeln!(self.line(), "extensions {};", range((*first, *last), ((1 << 29) - 1, "max")))?;
         }
+        let mut inner = Inner::of(&message.messages, &message.fields, &message.extensions);
         let mut written = vec![false; message.oneofs.len()];
         for field in &message.fields {
-            let Some(index) = field.oneof else {
-                self.field(field, message)?;
+            if field.oneof.is_some_and(|index| std::mem::replace(&mut written[index], true)) {
                 continue;
+            }
+            let group = match field.oneof {
+                Some(_) => message.fields.iter().filter(|it| it.oneof == field.oneof).find_map(|it| inner.group(it)),
+                None => inner.group(field),
             };
-            if !std::mem::replace(&mut written[index], true) {
-                self.oneof(message, index)?;
+            self.messages_before(group.unwrap_or(0), &mut inner)?;
+            match field.oneof {
+                Some(index) => self.oneof(message, index, &inner)?,
+                None => self.field(field, &inner)?,
             }
         }
-        let is_group = |name: &String| {
-            message.fields.iter().any(|field| matches!(&field.kind, FieldType::Group(group) if group == name))
-        };
-        for inner in message.messages.iter().filter(|inner| !is_group(&inner.name)) {
-            self.message(inner)?;
-        }
+        self.messages_before(message.messages.len(), &mut inner)?;
         for of_values in &message.enums {
             self.enum_type(of_values)?;
         }
-        self.extensions(&message.extensions)
+        self.other_extensions(&inner)
     }
 
-    fn oneof(&mut self, message: &Message, index: usize) -> fmt::Result {
+    /// Writes the messages before an index that are not written yet. Records name a message by its index, and a group is
+    /// a message too, so the order must stay.
+    fn messages_before(&mut self, end: usize, inner: &mut Inner<'_>) -> fmt::Result {
+        while inner.next < end {
+            let message = &inner.messages[inner.next];
+            match inner.groups.get(&inner.next) {
+                Some(Some(extension)) if !inner.is_written[*extension] => {
+                    inner.is_written[*extension] = true;
+                    self.extension(&inner.extensions[*extension], inner)?;
+                }
+                Some(_) => {}
+                None => {
+                    if self.depth == 0 {
+                        self.text.push('\n');
+                    }
+                    self.message(message)?;
+                }
+            }
+            inner.next += 1;
+        }
+        Ok(())
+    }
+
+    fn oneof(&mut self, message: &Message, index: usize, inner: &Inner<'_>) -> fmt::Result {
         let oneof = &message.oneofs[index];
         self.open(&oneof.doc, &format!("oneof {}", oneof.name))?;
         self.options(&oneof.options)?;
         for field in message.fields.iter().filter(|field| field.oneof == Some(index)) {
-            self.field(field, message)?;
+            self.field(field, inner)?;
         }
         self.close()
     }
 
-    fn field(&mut self, field: &Field, message: &Message) -> fmt::Result {
+    fn field(&mut self, field: &Field, inner: &Inner<'_>) -> fmt::Result {
         self.doc(&field.doc)?;
         let label = field.label.map(|label| format!("{} ", label.word())).unwrap_or_default();
         let Field { name, number, kind, options, .. } = field;
@@ -172,7 +231,7 @@ impl Writer {
             }
         };
         if let FieldType::Group(group) = kind
-            && let Some(body) = message.messages.iter().find(|inner| inner.name == *group)
+            && let Some(body) = inner.group(field).map(|index| &inner.messages[index])
         {
             writeln!(self.line(), "{label}group {group} = {number}{options} {{")?;
             self.depth += 1;
@@ -208,16 +267,17 @@ impl Writer {
         self.close()
     }
 
-    fn extensions(&mut self, extensions: &[Extension]) -> fmt::Result {
-        for extension in extensions {
-            self.open("", &format!("extend {}", extension.of))?;
-            let none = Message::default();
-            for field in &extension.fields {
-                self.field(field, &none)?;
-            }
-            self.close()?;
+    fn other_extensions(&mut self, inner: &Inner<'_>) -> fmt::Result {
+        let mut left = inner.extensions.iter().zip(&inner.is_written).filter(|(_, is_written)| !**is_written);
+        left.try_for_each(|(extension, _)| self.extension(extension, inner))
+    }
+
+    fn extension(&mut self, extension: &Extension, inner: &Inner<'_>) -> fmt::Result {
+        self.open("", &format!("extend {}", extension.of))?;
+        for field in &extension.fields {
+            self.field(field, inner)?;
         }
-        Ok(())
+        self.close()
     }
 
     fn service(&mut self, service: &Service) -> fmt::Result {
@@ -257,7 +317,7 @@ pub(super) fn quoted(text: &[u8]) -> String {
                 '\n' => quoted.push_str("\\n"),
                 '\t' => quoted.push_str("\\t"),
                 '\r' => quoted.push_str("\\r"),
-                c if c.is_control() => quoted.push_str(&format!("\\{:03o}", u32::from(c))),
+                c if c.is_ascii_control() => quoted.push_str(&format!("\\{:03o}", u32::from(c))),
                 c => quoted.push(c),
             }
         }

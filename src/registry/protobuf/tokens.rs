@@ -100,7 +100,8 @@ impl Lexer<'_> {
                 (rest[..end].strip_prefix(' ').unwrap_or(&rest[..end]).trim_end().to_owned(), end + 2)
             }
             None => {
-                let end = self.rest.find("*/").ok_or_else(|| format!("line {}: a comment has no end", self.line))?;
+                let end = self.rest[2..].find("*/").map(|at| at + 2);
+                let end = end.ok_or_else(|| format!("line {}: a comment has no end", self.line))?;
                 let lines = self.rest[2..end].trim_matches('*').lines();
                 let lines = lines.map(|line| line.trim().trim_start_matches('*').trim());
                 (lines.collect::<Vec<_>>().join("\n").trim().to_owned(), end + 2)

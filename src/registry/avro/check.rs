@@ -1,0 +1,103 @@
+//! The rules for new Avro schemas: names and default values, as Avro's own parser checks them.
+//!
+//! Decoding needs neither, and other registries have schemas that break these rules.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::parse::MAX_DEPTH;
+use super::{AvroSchema, Field, Kind, TypeId};
+
+/// How many pairs of a type and a value are looked at for all defaults: unions of records could have any number of them.
+const MOST_STEPS: usize = 1_000_000;
+
+impl AvroSchema {
+    /// Checks the schema's own types; referenced ones were checked when they were registered.
+    ///
+    /// # Errors
+    /// A sentence with the place in the schema.
+    pub fn check(&self) -> Result<(), String> {
+        let mut left = MOST_STEPS;
+        for known in &self.types[self.referenced..] {
+            let Some(name) = known.kind.named().map(|named| &named.name) else { continue };
+            check_name(&name.name, known.kind.word())?;
+            for part in name.namespace.split('.').filter(|_| !name.namespace.is_empty()) {
+                check_name(part, "namespace")?;
+            }
+            match &known.kind {
+                Kind::Enum(of_symbols) => {
+                    let mut seen = HashSet::new();
+                    for symbol in &of_symbols.symbols {
+                        check_name(symbol, "symbol")?;
+                        if !seen.insert(symbol) {
+                            return Err(format!("enum {name} has symbol {symbol:?} twice"));
+                        }
+                    }
+                    if let Some(default) = of_symbols.default.as_ref().filter(|default| !seen.contains(default)) {
+                        return Err(format!("enum {name} has the default {default:?}, which is none of its symbols"));
+                    }
+                }
+                Kind::Record(record) => {
+                    for field in &record.fields {
+                        check_name(&field.name, "field")?;
+                        let checked = self.check_field(field, &mut left);
+                        checked.map_err(|problem| format!("field {:?} of {name} {problem}", field.name))?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_field(&self, field: &Field, left: &mut usize) -> Result<(), String> {
+        if let Some(order) = field.order.as_deref().filter(|order| !matches!(*order, "descending" | "ignore")) {
+            return Err(format!("has the order {order:?}: it must be ascending, descending or ignore"));
+        }
+        match &field.default {
+            Some(default) if !self.is_value(field.schema, default, 0, left) => Err(match *left {
+                0 => format!("has a default that takes more than {MOST_STEPS} steps to check: use a simpler one"),
+                _ => format!("has the default {default}, which is no {}", self.described(field.schema)),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a JSON value is a default for this type.
+    fn is_value(&self, id: TypeId, value: &Value, depth: usize, left: &mut usize) -> bool {
+        if depth > MAX_DEPTH || *left == 0 {
+            return false;
+        }
+        let fields = if let Kind::Record(record) = self.kind(id) { record.fields.len() } else { 0 };
+        *left = left.saturating_sub(1 + fields);
+        let mut fits = |id: TypeId, value: &Value| self.is_value(id, value, depth + 1, left);
+        match self.kind(id) {
+            Kind::Null => value.is_null(),
+            Kind::Boolean => value.is_boolean(),
+            Kind::Int => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+            Kind::Long => value.as_i64().is_some(),
+            Kind::Float | Kind::Double => {
+                value.is_number() || matches!(value.as_str(), Some("NaN" | "Infinity" | "-Infinity"))
+            }
+            Kind::Bytes | Kind::String | Kind::Enum(_) | Kind::Fixed(_) => value.is_string(),
+            Kind::Array(items) => value.as_array().is_some_and(|list| list.iter().all(|item| fits(*items, item))),
+            Kind::Map(values) => value.as_object().is_some_and(|map| map.values().all(|item| fits(*values, item))),
+            Kind::Union(branches) => branches.iter().any(|branch| fits(*branch, value)),
+            // The default of a field that the value lacks is checked with that field.
+            Kind::Record(record) => value.as_object().is_some_and(|map| {
+                let given = |field: &Field| map.get(&field.name);
+                let mut fields = record.fields.iter();
+                fields.all(|field| given(field).map_or(field.default.is_some(), |value| fits(field.schema, value)))
+            }),
+        }
+    }
+}
+
+fn check_name(name: &str, what: &str) -> Result<(), String> {
+    let is_first = |c: char| c.is_alphabetic() || c == '_';
+    if name.chars().next().is_some_and(is_first) && name.chars().all(|c| is_first(c) || c.is_numeric()) {
+        return Ok(());
+    }
+    Err(format!("{what} {name:?}: a name has letters, digits and underscores, and does not begin with a digit"))
+}

@@ -1,0 +1,44 @@
+//! Tokens for a schema registry from an OAuth server, by client credentials.
+
+use std::time::Duration;
+
+use crate::common::clock::SharedClock;
+use crate::common::transport::SharedTransport;
+use crate::security::Secret;
+use crate::security::http::{Content, Proxy, Url, exchange_through, form_encoded};
+use crate::security::tls::TlsClient;
+use crate::security::token::{Fetching, TokenError, TokenSource, token_of};
+
+/// The token endpoint, which is reached through the registry's proxy.
+#[derive(Debug)]
+pub(super) struct Issuer {
+    pub(super) url: Url,
+    pub(super) tls: Option<TlsClient>,
+    pub(super) proxy: Option<Proxy>,
+    /// The header with the client's id and secret.
+    pub(super) authorization: Secret,
+    pub(super) scope: Option<String>,
+    pub(super) timeout: Duration,
+}
+
+impl TokenSource for Issuer {
+    fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> Fetching<'a> {
+        Box::pin(async move {
+            let headers =
+                [("authorization", self.authorization.reveal().to_owned()), ("accept", "application/json".into())];
+            let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
+            let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
+            let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
+            let content = Content { method: "POST", body, largest: 1 << 20 };
+            let sending =
+                exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);
+            let response = tokio::select! {
+                response = sending => response,
+                () = clock.sleep(self.timeout) => Err(format!("{} did not answer in {:?}", self.url.host, self.timeout)),
+            };
+            let temporary =
+                |reason| TokenError { sentence: format!("the token endpoint at {reason}"), retriable: true };
+            token_of(&self.url.host, &response.map_err(temporary)?.0, clock.now())
+        })
+    }
+}

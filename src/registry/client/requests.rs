@@ -1,0 +1,125 @@
+//! Sends requests to a registry: its servers in turn, with retries and redirects.
+
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use serde_json::Value;
+
+use super::{RegistryClient, RegistryError, Result};
+use crate::security::http::{self, Content, Response, Url};
+
+/// The largest response.
+const LARGEST: usize = 64 << 20;
+/// How many redirects one request follows.
+const MOST_REDIRECTS: usize = 5;
+/// The type of requests.
+const JSON: &str = "application/vnd.schemaregistry.v1+json";
+
+impl RegistryClient {
+    /// Sends a request to the first server that answers.
+    pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
+        let content = Content { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
+        let retries = self.settings.retries;
+        let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
+        for attempt in 0..=retries.most {
+            if attempt > 0 {
+                self.clock.sleep(delay.max(std::mem::take(&mut requested)).min(retries.longest)).await;
+                delay = delay.saturating_mul(2);
+            }
+            let token = match &self.settings.tokens {
+                None => None,
+                Some(tokens) => match tokens.current(&self.transport, &self.clock).await {
+                    Ok(token) => Some(format!("Bearer {}", token.value.reveal())),
+                    Err(error) if error.retriable => {
+                        problem = error.sentence;
+                        continue;
+                    }
+                    Err(error) => return Err(RegistryError::Unreachable(error.sentence)),
+                },
+            };
+            for url in &self.settings.urls {
+                let target = Url { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
+                let answered = tokio::select! {
+                    answered = self.exchange(target, token.as_deref(), content) => answered,
+                    () = self.clock.sleep(self.settings.timeout) => {
+                        Err(format!("{}: no answer within {:?}", url.authority(), self.settings.timeout))
+                    }
+                };
+                match answered {
+                    Ok((response, _)) if !may_pass(response.status) => return understood(url, &response),
+                    Ok((response, headers)) => {
+                        let seconds = header(&headers, "retry-after").and_then(|seconds| seconds.parse().ok());
+                        requested = requested.max(Duration::from_secs(seconds.unwrap_or(0)));
+                        let value: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                        let reason =
+                            value["message"].as_str().map(|message| format!(": {message}")).unwrap_or_default();
+                        problem = format!("{}: HTTP status {}{reason}", url.authority(), response.status);
+                    }
+                    Err(reason) => problem = reason,
+                }
+            }
+        }
+        Err(RegistryError::Unreachable(problem))
+    }
+
+    /// Sends one request, and follows redirects. Credentials go only to the configured servers.
+    async fn exchange(
+        &self,
+        mut url: Url,
+        token: Option<&str>,
+        content: Content<'_>,
+    ) -> std::result::Result<(Response, HeaderMap), String> {
+        let settings = &self.settings;
+        for _ in 0..=MOST_REDIRECTS {
+            let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
+            if settings.urls.iter().any(|own| own.is_secure == url.is_secure && own.authority() == url.authority()) {
+                headers.extend(settings.headers.iter().map(|(name, value)| (name.as_str(), value.reveal().to_owned())));
+                headers.extend(token.map(|token| ("authorization", token.to_owned())));
+            }
+            let (proxy, tls) = (settings.proxy.as_ref(), settings.tls.as_ref());
+            let (response, headers) =
+                http::exchange_through(proxy, &self.transport, tls, &url, &headers, content).await?;
+            let is_moved =
+                matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
+            let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
+                match location.starts_with('/') {
+                    true => Some(Url { path: location.to_owned(), ..url.clone() }),
+                    false => Url::parse(location).filter(|next| next.is_secure || !url.is_secure),
+                }
+            });
+            let Some(next) = next else { return Ok((response, headers)) };
+            url = next;
+        }
+        Err(format!("{}: more than {MOST_REDIRECTS} redirects", url.authority()))
+    }
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Returns whether the same request may succeed later.
+fn may_pass(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
+}
+
+/// Returns the content of a response.
+fn understood(url: &Url, response: &Response) -> Result<Value> {
+    let at = url.authority();
+    let value = serde_json::from_slice::<Value>(&response.body);
+    if (200..300).contains(&response.status) {
+        return value.map_err(|_| {
+            RegistryError::Unreachable(format!("{at} answers with something else than JSON: is it a registry?"))
+        });
+    }
+    let value = value.unwrap_or_default();
+    let message = match (value.get("message").and_then(Value::as_str), response.status) {
+        (Some(message), _) => message.to_owned(),
+        (None, 401) => "it requires a login, or does not know this one".to_owned(),
+        (None, 403) => "it does not allow this".to_owned(),
+        (None, 404) => "it answers with HTTP status 404: is this the address of a registry?".to_owned(),
+        (None, status) => format!("it answers with HTTP status {status}"),
+    };
+    let code = value.get("error_code").and_then(Value::as_i64).unwrap_or(i64::from(response.status));
+    Err(RegistryError::Refused { url: at, code, message })
+}

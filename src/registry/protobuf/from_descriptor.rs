@@ -1,0 +1,293 @@
+//! Reads a `FileDescriptorProto` as the `.proto` file that it describes.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::descriptor::{EDITIONS, ENUM, GROUP, MESSAGE, json_name};
+use super::file::{
+    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
+    ProtoFile, ProtoOption, Scalar, Service, Syntax,
+};
+use super::names::find_maps;
+use super::options::{self, Of};
+use super::wire::{Reader, Value};
+
+/// How deep messages may contain each other.
+const MAX_DEPTH: usize = 32;
+
+impl ProtoFile {
+    /// Parses a descriptor in base64. Returns `None` if the text is no base64: then it is the text of a file.
+    pub fn from_base64(text: &str) -> Option<Result<ProtoFile, String>> {
+        let bytes = STANDARD.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty())?;
+        Some(decode_file(&bytes).map_err(|problem| format!("the descriptor is invalid: {problem}")))
+    }
+}
+
+type Decoded<T> = Result<T, &'static str>;
+
+/// Calls `each` with all fields of a message.
+fn each<'a>(bytes: &'a [u8], mut each: impl FnMut(u32, Value<'a>) -> Decoded<()>) -> Decoded<()> {
+    let mut reader = Reader::new(bytes);
+    while let Some((number, value)) = reader.field()? {
+        each(number, value)?;
+    }
+    Ok(())
+}
+
+fn text(bytes: &[u8]) -> Decoded<String> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| "a text is not UTF-8")
+}
+
+fn number(value: u64) -> i32 {
+    // Protobuf takes the lower half of a number that is too large.
+    value as i32
+}
+
+fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
+    let mut file = ProtoFile::default();
+    let (mut public, mut weak, mut edition) = (Vec::new(), Vec::new(), 0);
+    let mut messages = Vec::new();
+    each(bytes, |field, value| {
+        match (field, value) {
+            (2, Value::Bytes(bytes)) => file.package = text(bytes)?,
+            (3, Value::Bytes(bytes)) => file.imports.push(Import { path: text(bytes)?, kind: None }),
+            (4, Value::Bytes(bytes)) => messages.push(bytes),
+            (5, Value::Bytes(bytes)) => file.enums.push(decode_enum(bytes)?),
+            (6, Value::Bytes(bytes)) => file.services.push(decode_service(bytes)?),
+            (7, Value::Bytes(bytes)) => add_extension(&mut file.extensions, bytes)?,
+            (8, Value::Bytes(bytes)) => file.options = options::decode(bytes, Of::File)?,
+            (10, Value::Varint(index)) => public.push(index),
+            (11, Value::Varint(index)) => weak.push(index),
+            (12, Value::Bytes(b"proto3")) => file.syntax = Syntax::Proto3,
+            (14, Value::Varint(number)) => edition = number,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    if edition > 0 {
+        let name = EDITIONS.iter().find(|(_, number)| *number == edition).map_or("2023", |(name, _)| name);
+        file.syntax = Syntax::Edition(name.to_owned());
+    }
+    for (indexes, kind) in [(public, ImportKind::Public), (weak, ImportKind::Weak)] {
+        for index in indexes {
+            let import = usize::try_from(index).ok().and_then(|index| file.imports.get_mut(index));
+            import.ok_or("an import is missing")?.kind = Some(kind);
+        }
+    }
+    let has_labels = file.syntax == Syntax::Proto2;
+    for bytes in messages {
+        file.messages.push(decode_message(bytes, has_labels, 0)?);
+    }
+    Ok(file)
+}
+
+/// A field as its descriptor has it.
+struct RawField {
+    field: Field,
+    extendee: String,
+    is_own_oneof: bool,
+}
+
+/// Returns a message. `has_labels` says whether each field is written with a label.
+fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Message> {
+    if depth > MAX_DEPTH {
+        return Err("messages contain each other too deep");
+    }
+    let (mut message, mut fields) = (Message::default(), Vec::new());
+    each(bytes, |field, value| {
+        let Value::Bytes(bytes) = value else { return Ok(()) };
+        match field {
+            1 => message.name = text(bytes)?,
+            2 => fields.push(decode_field(bytes)?),
+            3 => message.messages.push(decode_message(bytes, has_labels, depth + 1)?),
+            4 => message.enums.push(decode_enum(bytes)?),
+            5 => message.extension_ranges.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
+            6 => add_extension(&mut message.extensions, bytes)?,
+            7 => message.options = options::decode(bytes, Of::Message)?,
+            8 => {
+                let mut oneof = Oneof::default();
+                each(bytes, |field, value| {
+                    if let (1, Value::Bytes(bytes)) = (field, value) {
+                        oneof.name = text(bytes)?;
+                    }
+                    Ok(())
+                })?;
+                message.oneofs.push(oneof);
+            }
+            9 => message.reserved.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
+            10 => message.reserved_names.push(text(bytes)?),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    for RawField { mut field, is_own_oneof, .. } in fields {
+        if is_own_oneof {
+            field.oneof = None;
+        } else if field.oneof.is_some() || (!has_labels && field.label == Some(Label::Optional)) {
+            // Every field has a label in a descriptor, also those that are written without one.
+            field.label = None;
+        }
+        if field.oneof.is_some_and(|index| index >= message.oneofs.len()) {
+            return Err("a oneof is missing");
+        }
+        message.fields.push(field);
+    }
+    message.check_size()?;
+    // Records name a message by its index, which counts the entries of maps. `map<,>` has no entry in the text, so it is
+    // only written if no index changes.
+    let first = message.messages.iter().position(Message::is_map_entry).unwrap_or(message.messages.len());
+    if first < message.messages.len() && message.messages[first..].iter().all(Message::is_map_entry) {
+        let mut mapped = message.clone();
+        find_maps(&mut mapped);
+        let maps = mapped.fields.iter().filter(|field| matches!(field.kind, FieldType::Map(..))).count();
+        if maps == mapped.messages.len() - first {
+            mapped.messages.truncate(first);
+            message = mapped;
+        }
+    }
+    // The oneofs of single optional fields are not written.
+    let used = |index: usize| message.fields.iter().any(|field| field.oneof == Some(index));
+    let last = (0..message.oneofs.len()).rev().find(|index| used(*index)).map_or(0, |index| index + 1);
+    message.oneofs.truncate(last);
+    Ok(message)
+}
+
+fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
+    let mut range = (0, 0);
+    each(bytes, |field, value| {
+        match (field, value) {
+            (1, Value::Varint(start)) => range.0 = number(start),
+            (2, Value::Varint(end)) => range.1 = number(end),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(range)
+}
+
+fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
+    let (mut code, mut type_name) = (0, String::new());
+    let mut raw = RawField {
+        field: Field {
+            name: String::new(),
+            number: 0,
+            label: Some(Label::Optional),
+            kind: FieldType::Scalar(Scalar::Int32),
+            oneof: None,
+            doc: String::new(),
+            options: Vec::new(),
+        },
+        extendee: String::new(),
+        is_own_oneof: false,
+    };
+    let mut own = Vec::new();
+    each(bytes, |field, value| {
+        match (field, value) {
+            (1, Value::Bytes(bytes)) => raw.field.name = text(bytes)?,
+            (2, Value::Bytes(bytes)) => raw.extendee = text(bytes)?,
+            (3, Value::Varint(value)) => raw.field.number = number(value),
+            (4, Value::Varint(label)) => {
+                raw.field.label = Some(match label {
+                    2 => Label::Required,
+                    3 => Label::Repeated,
+                    _ => Label::Optional,
+                });
+            }
+            (5, Value::Varint(kind)) => code = kind,
+            (6, Value::Bytes(bytes)) => type_name = text(bytes)?,
+            (7, Value::Bytes(bytes)) => own.push(("default", bytes)),
+            (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, Of::Field)?,
+            (9, Value::Varint(index)) => raw.field.oneof = usize::try_from(index).ok(),
+            (10, Value::Bytes(bytes)) => own.push(("json_name", bytes)),
+            (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    raw.field.kind = match code {
+        GROUP => FieldType::Group(type_name.rsplit('.').next().unwrap_or_default().to_owned()),
+        MESSAGE | ENUM => FieldType::Named(type_name),
+        code => FieldType::Scalar(Scalar::from_code(code).ok_or("a field has an unknown type")?),
+    };
+    let is_text = matches!(raw.field.kind, FieldType::Scalar(Scalar::String | Scalar::Bytes));
+    for (name, value) in own {
+        if name == "json_name" && value == json_name(&raw.field.name).as_bytes() {
+            // The compiler fills it in.
+            continue;
+        }
+        let value = match name == "json_name" || is_text {
+            true => Constant::Text(value.to_vec()),
+            false => Constant::Word(text(value)?),
+        };
+        raw.field.options.push(ProtoOption { name: name.to_owned(), value });
+    }
+    Ok(raw)
+}
+
+fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
+    let RawField { field, extendee: of, .. } = decode_field(bytes)?;
+    match extensions.last_mut().filter(|last| last.of == of) {
+        Some(last) => last.fields.push(field),
+        None => extensions.push(Extension { of, fields: vec![field] }),
+    }
+    Ok(())
+}
+
+fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
+    let mut of_values = Enum::default();
+    each(bytes, |field, value| {
+        let Value::Bytes(bytes) = value else { return Ok(()) };
+        match field {
+            1 => of_values.name = text(bytes)?,
+            2 => {
+                let mut one = EnumValue::default();
+                each(bytes, |field, value| {
+                    match (field, value) {
+                        (1, Value::Bytes(bytes)) => one.name = text(bytes)?,
+                        (2, Value::Varint(value)) => one.number = number(value),
+                        (3, Value::Bytes(bytes)) => one.options = options::decode(bytes, Of::EnumValue)?,
+                        _ => {}
+                    }
+                    Ok(())
+                })?;
+                of_values.values.push(one);
+            }
+            3 => of_values.options = options::decode(bytes, Of::Enum)?,
+            4 => of_values.reserved.push(decode_range(bytes)?),
+            5 => of_values.reserved_names.push(text(bytes)?),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(of_values)
+}
+
+fn decode_service(bytes: &[u8]) -> Decoded<Service> {
+    let mut service = Service::default();
+    each(bytes, |field, value| {
+        let Value::Bytes(bytes) = value else { return Ok(()) };
+        match field {
+            1 => service.name = text(bytes)?,
+            2 => {
+                let mut method = Method::default();
+                each(bytes, |field, value| {
+                    match (field, value) {
+                        (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
+                        (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
+                        (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
+                        (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, Of::Service)?,
+                        (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
+                        (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
+                        _ => {}
+                    }
+                    Ok(())
+                })?;
+                service.methods.push(method);
+            }
+            3 => service.options = options::decode(bytes, Of::Service)?,
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(service)
+}
