@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, wait
+from contextlib import suppress
+from functools import partial
 from html import escape
 from threading import Thread
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from strandline.errors import KafkaError, RequestTimedOutError
 from strandline.types import TopicPartition
@@ -280,9 +282,24 @@ def console(console: Console) -> str:
 def message(message: Message) -> str:
     """Show the fields of a message; bytes as text if they are valid text."""
     rows = [("timestamp", _moment(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
+    rows += _decoded(message)
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
     sentence = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
     return _page(sentence, ("", ""), rows)
+
+
+def _decoded(message: Message) -> list[tuple[str, str]]:
+    """Return rows for the key and the value as Python objects, if a registry has their schemas."""
+    rows = []
+    headers = {key for key, _ in message.headers}
+    parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
+    for part, data in parts:
+        if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
+            # Other bytes begin with 0 too; they are shown in any case.
+            with suppress(KafkaError, ValueError, OverflowError):
+                text = repr(in_time(partial(message.decode, part)))
+                rows.append((f"decoded {part}", text if len(text) <= _BYTES else text[:_BYTES] + "..."))
+    return rows
 
 
 def _moment(message: Message) -> str:

@@ -206,10 +206,7 @@ impl Next<'_> {
         match self {
             Next::Cells(cells) => Ok(cells.get(row)),
             Next::Object(objects) => objects.write(row).map(Some),
-            Next::Schema(recipe, columns, buffer) => {
-                recipe.write(columns, row, buffer)?;
-                Ok(Some(buffer))
-            }
+            Next::Schema(recipe, columns, buffer) => Ok(recipe.write(columns, row, buffer)?.then_some(buffer)),
         }
     }
 }

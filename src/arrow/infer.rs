@@ -1,5 +1,6 @@
 //! Infers the columns of a scan of JSON values, from a sample or from all records.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -78,10 +79,14 @@ impl Scan {
         let json = match &self.shape.schemas {
             Some(schemas) => {
                 let all = self.infer_schemas(schemas, None)?;
-                let place =
-                    |field: &FieldRef| names.iter().position(|name| name == field.name()).unwrap_or(names.len());
-                let mut fields: Vec<FieldRef> = all.fields().iter().cloned().collect();
-                fields.sort_by_key(place);
+                // The columns refer to the known fields by their indexes, so each stays in its place. One that only other
+                // records have keeps its type.
+                let by_name: HashMap<&str, &FieldRef> =
+                    all.fields().iter().map(|it| (it.name().as_str(), it)).collect();
+                let old = known.iter().map(|field| by_name.get(field.name().as_str()).copied().unwrap_or(field));
+                let names: HashSet<&str> = names.iter().copied().collect();
+                let new = all.fields().iter().filter(|field| !names.contains(field.name().as_str()));
+                let fields: Vec<FieldRef> = old.chain(new).cloned().collect();
                 Schema::new(fields)
             }
             None => self.infer(std::slice::from_ref(self), &names)?,

@@ -40,7 +40,7 @@ pub mod files;
 pub mod follow;
 mod headers;
 mod infer;
-mod json;
+pub(crate) mod json;
 mod objects;
 pub mod parts;
 pub mod plan;

@@ -19,7 +19,9 @@ use arrow_schema::{ArrowError, DataType, Field, FieldRef, TimeUnit};
 use parking_lot::Mutex;
 
 use super::encoders;
+use super::schema_values::write_json::Checker;
 use crate::client::ClientError;
+use crate::registry::Parsed;
 
 /// How to create a JSON object.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub(super) struct ObjectRecipe {
     end: &'static [u8],
     /// The id of the schema in front of each object.
     prefix: Vec<u8>,
+    /// The schema against which each row is checked, if some may be invalid.
+    checked: Option<Arc<Parsed>>,
     options: EncoderOptions,
     /// The encoders store here why a row cannot be written.
     failed: Failed,
@@ -53,6 +57,7 @@ impl ObjectRecipe {
             lead: Vec::new(),
             end,
             prefix: Vec::new(),
+            checked: None,
             options,
             failed,
         };
@@ -74,8 +79,8 @@ impl ObjectRecipe {
 
     /// Returns the same recipe with the id of a schema in front. If `alone` is set, the value of the only column is written
     /// instead of an object.
-    pub(super) fn with_schema(mut self, prefix: Vec<u8>, alone: bool) -> ObjectRecipe {
-        self.prefix = prefix;
+    pub(super) fn with_schema(mut self, prefix: Vec<u8>, checked: Option<Arc<Parsed>>, alone: bool) -> ObjectRecipe {
+        (self.prefix, self.checked) = (prefix, checked);
         if alone {
             self.lead.iter_mut().for_each(Vec::clear);
             self.end = b"";
@@ -216,6 +221,7 @@ fn utc_type(data_type: &DataType) -> DataType {
 pub(super) struct Objects<'a> {
     recipe: &'a ObjectRecipe,
     fields: Vec<NullableEncoder<'a>>,
+    checker: Option<Box<Checker<'a>>>,
     buffer: Vec<u8>,
 }
 
@@ -224,7 +230,8 @@ impl<'a> Objects<'a> {
     pub(super) fn new(recipe: &'a ObjectRecipe, columns: &'a [ArrayRef]) -> Result<Objects<'a>, ArrowError> {
         let fields = recipe.fields.iter().zip(columns);
         let fields = fields.map(|(field, column)| make_encoder(field, column, &recipe.options));
-        Ok(Objects { recipe, fields: fields.collect::<Result<_, _>>()?, buffer: Vec::new() })
+        let checker = recipe.checked.as_deref().and_then(Checker::new).map(Box::new);
+        Ok(Objects { recipe, fields: fields.collect::<Result<_, _>>()?, checker, buffer: Vec::new() })
     }
 
     /// Returns the JSON object of a row.
@@ -242,7 +249,11 @@ impl<'a> Objects<'a> {
             }
         }
         self.buffer.extend_from_slice(self.recipe.end);
-        match self.recipe.failed.take() {
+        let invalid = || {
+            let problem = self.checker.as_mut()?.check(&mut self.buffer, self.recipe.prefix.len()).err()?;
+            Some(format!("the row is not valid under the JSON Schema: {problem}"))
+        };
+        match self.recipe.failed.take().or_else(invalid) {
             None => Ok(&self.buffer),
             Some(reason) => Err(ClientError::Invalid(reason.into())),
         }

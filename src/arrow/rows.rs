@@ -319,7 +319,7 @@ impl<'a> Rows<'a> {
             for bad in decoded.bad {
                 problems.note(bad.row, "key", "what its schema says", bad.bytes, bad.reason);
             }
-            misfits |= decoded.outgrown;
+            misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
         }
         let failed = match self.shape.on_error {

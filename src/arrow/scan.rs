@@ -238,6 +238,8 @@ impl Scan {
     }
 
     fn read_as(&self, schema: SchemaRef, shape: Shape) -> ScanReader {
+        let of_keys = shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
+        shape.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
         let offsets: u64 = self.ranges.iter().map(|range| (range.end - range.start) as u64).sum();
         let offsets = offsets.min(self.limit.unwrap_or(u64::MAX));
         ScanReader {

@@ -347,7 +347,9 @@ impl Message {
             PyValueError::new_err(sentence)
         };
         let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(wrong)?;
-        let schema = runtime::wait(py, async move { registry.schema(&key).await })?.map_err(errors::registry)?;
+        let subject = format!("{topic}-{part}");
+        let schema =
+            runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
         match single(&schema.parsed, framed).map_err(|reason| wrong(&reason))? {
             Some(row) => objects::object(py, &row, 0),
             None => py.import("json")?.call_method1("loads", (PyBytes::new(py, framed.data),)),

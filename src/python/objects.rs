@@ -2,8 +2,9 @@
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
-    Date32Type, Decimal128Type, Decimal256Type, DurationNanosecondType, Float32Type, Float64Type, Int32Type, Int64Type,
-    Time32MillisecondType, Time64MicrosecondType, UInt32Type, UInt64Type,
+    Date32Type, Decimal128Type, Decimal256Type, DurationMicrosecondType, DurationNanosecondType, Float32Type,
+    Float64Type, Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, Time64NanosecondType, UInt32Type,
+    UInt64Type,
 };
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, TimeUnit};
@@ -47,13 +48,19 @@ pub(super) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
         DataType::Time32(_) | DataType::Time64(_) => {
             let micros = match array.data_type() {
                 DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
+                DataType::Time64(TimeUnit::Nanosecond) => {
+                    array.as_primitive::<Time64NanosecondType>().value(row) / 1000
+                }
                 _ => array.as_primitive::<Time64MicrosecondType>().value(row),
             };
             let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
             datetime()?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
         }
-        DataType::Duration(_) => {
-            let micros = array.as_primitive::<DurationNanosecondType>().value(row) / 1000;
+        DataType::Duration(unit) => {
+            let micros = match unit {
+                TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
+                _ => array.as_primitive::<DurationNanosecondType>().value(row) / 1000,
+            };
             datetime()?.call_method1("timedelta", (0, 0, micros))
         }
         DataType::Timestamp(unit, zone) => {

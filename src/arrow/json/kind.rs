@@ -33,7 +33,7 @@ const MAX_FIELDS: usize = 100_000;
 /// The number of fields from which their names are looked up in a hash table.
 const INDEXED: usize = 16;
 /// The largest nesting depth of objects and lists; deeper values are text.
-const MAX_DEPTH: usize = 64;
+const MAX_DEPTH: usize = 60;
 
 const BOOLEAN: u16 = 1;
 /// An integer.
@@ -214,6 +214,41 @@ impl Kind {
     pub(super) fn is_crowded(&self) -> bool {
         self.seen & CROWDED != 0 || self.fields.as_ref().is_some_and(|fields| fields.is_map())
     }
+}
+
+/// The type that holds one number exactly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Number {
+    /// An int64 that is a float64 too.
+    Small,
+    /// Any other int64.
+    Long,
+    /// A uint64 that is no int64.
+    Unsigned,
+    /// A float64, written with a point or an exponent.
+    Double,
+    /// Only its text.
+    Text,
+}
+
+/// Returns the type of a number as it was written; `None` if it is none.
+#[inline]
+pub(crate) fn number_of(text: &[u8]) -> Option<Number> {
+    if !number::is_number(text) {
+        return number::NOT_FINITE.iter().any(|(word, ..)| word.as_bytes() == text).then_some(Number::Double);
+    }
+    if text.len() <= 15 && !text.iter().any(|byte| matches!(byte, b'e' | b'E')) {
+        return Some(if text.contains(&b'.') { Number::Double } else { Number::Small });
+    }
+    let text = str::from_utf8(text).ok()?;
+    let seen = of_number(text);
+    Some(match (seen & (INTEGER | UNSIGNED | NO_DOUBLE), number::double(text)) {
+        (INTEGER, _) => Number::Small,
+        (own, _) if own == INTEGER | NO_DOUBLE => Number::Long,
+        (own, _) if own & INTEGER != 0 => Number::Unsigned,
+        (_, Some(_)) if seen != NO_NUMBER => Number::Double,
+        _ => Number::Text,
+    })
 }
 
 /// Returns the properties of a number.

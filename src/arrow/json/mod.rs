@@ -6,6 +6,7 @@
 //! | [`number`], [`moment`], [`text`] | parsing single values without loss |
 //! | [`cells`], [`object`], [`factory`] | the decoders of columns |
 //! | [`notes`] | the decoders' notes about values that do not fit |
+//! | [`raw`] | the values of an object as they were written |
 //! | [`plain`] | a faster decoder of plain objects |
 //!
 //! Each record's value must be one object. Plain objects are decoded one by one. After a value that is none, one decoder
@@ -20,6 +21,7 @@ mod notes;
 mod number;
 mod object;
 mod plain;
+pub(crate) mod raw;
 mod text;
 
 use std::borrow::Cow;
@@ -36,10 +38,12 @@ use parking_lot::Mutex;
 use self::factory::{Factory, Purpose};
 use self::kind::Kind;
 pub(super) use self::kind::settled;
+pub(crate) use self::kind::{Number, number_of};
 use self::notes::Notes;
 pub(super) use self::notes::{Misfit, count};
 pub(super) use self::number::is_number;
 use self::plain::Plain;
+pub(crate) use self::text::data;
 use super::schema::Inferred;
 
 /// The number of values, and of their bytes, that are decoded at once: the decoder's tape should stay in the cache.
@@ -389,6 +393,25 @@ impl JsonBuilder {
         }
         Ok(())
     }
+}
+
+/// The columns of values, and the rows that are invalid or do not fit, each with the reason.
+pub(crate) type Exactly = (Vec<ArrayRef>, Vec<(usize, String)>);
+
+/// Decodes objects to these columns; other fields are only checked.
+///
+/// # Errors
+/// A type has no decoder.
+pub(crate) fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<Exactly, ArrowError> {
+    let mut builder = JsonBuilder::new(schema, Inferred::Types);
+    values.for_each(|value| builder.push(Some(value)));
+    let decoded = builder.finish()?;
+    let bad = decoded.bad.into_iter().map(|bad| match bad.reason {
+        Reason::Value(reason) => (bad.row, reason),
+        Reason::Field(misfit) if misfit.is_unreadable => (bad.row, format!("{} is not UTF-8", misfit.value)),
+        Reason::Field(misfit) => (bad.row, format!("it has {}, which is no JSON", misfit.value)),
+    });
+    Ok((decoded.columns, bad.collect()))
 }
 
 /// Checks whether values can be decoded to these columns.

@@ -13,7 +13,7 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 
 /// Returns a value without what serializers write in front of JSON: a byte order mark, or the id of its schema.
 #[inline]
-pub(super) fn data(value: &[u8]) -> &[u8] {
+pub(crate) fn data(value: &[u8]) -> &[u8] {
     match value.first() {
         Some(0xEF) => value.strip_prefix(BOM).unwrap_or(value),
         Some(0) => match framing::split(value, None) {

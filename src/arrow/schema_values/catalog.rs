@@ -1,7 +1,7 @@
 //! The schemas of a topic's keys or values, requested from a registry when the first record with one is read.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
@@ -67,6 +67,8 @@ enum Catalog {
 pub struct ValueSchemas {
     catalog: Catalog,
     form: Form,
+    /// The subject of the topic, which decides in which context ids are meant.
+    subject: OnceLock<String>,
     /// Ids whose schema the registry does not have, or that cannot be used.
     missing: Mutex<HashMap<SchemaKey, RegistryError>>,
 }
@@ -113,12 +115,26 @@ impl ValueSchemas {
     }
 
     fn of(catalog: Catalog, form: Form) -> Arc<ValueSchemas> {
-        Arc::new(ValueSchemas { catalog, form, missing: Mutex::default() })
+        Arc::new(ValueSchemas { catalog, form, subject: OnceLock::new(), missing: Mutex::default() })
     }
 
     /// Returns what the columns show.
     pub fn form(&self) -> Form {
         self.form
+    }
+
+    /// Sets the topic whose records are read; only the first call counts.
+    pub(crate) fn set_topic(&self, topic: &str) {
+        self.subject.get_or_init(|| self.form.subject(topic));
+    }
+
+    /// Returns whether there is no registry.
+    pub(super) fn is_nowhere(&self) -> bool {
+        matches!(self.catalog, Catalog::Nowhere)
+    }
+
+    fn subject(&self) -> &str {
+        self.subject.get().map_or("", String::as_str)
     }
 
     /// Returns a schema. If it is not known yet, this blocks until the registry has answered, so it must not be called on
@@ -130,13 +146,15 @@ impl ValueSchemas {
         let wanted = *key;
         let found = match &self.catalog {
             Catalog::Registry(client, runtime) => {
-                if let Some(known) = client.known(key) {
+                if let Some(known) = client.known_of(key, self.subject()) {
                     return Ok(known);
                 }
-                let client = client.clone();
-                blocking(runtime, async move { client.schema(&wanted).await })
+                let (client, subject) = (client.clone(), self.subject().to_owned());
+                blocking(runtime, async move { client.schema_of(&wanted, &subject).await })
             }
-            Catalog::Topic(image) => image.schema(key).map(|(id, parsed)| Registered { id, parsed }).map_err(refused),
+            Catalog::Topic(image) => {
+                image.schema_of(key, self.subject()).map(|(id, parsed)| Registered { id, parsed }).map_err(refused)
+            }
             Catalog::Nowhere => Err(RegistryError::Schema(format!(
                 "the values have schemas, such as {key}: connect(..., schema_registry=...) must name their registry"
             ))),
@@ -152,11 +170,13 @@ impl ValueSchemas {
                 match blocking(runtime, async move { client.latest(&subject).await }) {
                     // The client may read schemas by their ids only.
                     Err(RegistryError::Refused { .. }) => Ok(None),
+                    // The records that have it are reported when they are read.
+                    Err(RegistryError::Schema(_)) => Ok(None),
                     latest => latest,
                 }
             }
             Catalog::Topic(image) => {
-                let latest = image.latest(subject).transpose().map_err(refused)?;
+                let latest = image.latest(subject).and_then(Result::ok);
                 Ok(latest.map(|(id, parsed)| Registered { id, parsed }))
             }
             Catalog::Nowhere => Ok(None),
@@ -169,15 +189,18 @@ impl ValueSchemas {
     /// The registry does not answer. An id that it does not have is no error yet.
     pub(in crate::arrow) async fn load(&self, batches: &[FetchedBatch]) -> Result<(), RegistryError> {
         let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
-        let mut last = None;
+        batches.iter().take(1).for_each(|batch| self.set_topic(&batch.partition().topic));
+        let (mut last, subject) = (None, self.subject());
         for record in batches.iter().flat_map(FetchedBatch::records) {
             let Some((data, header)) = self.data(&record) else { continue };
             let Ok((key, _)) = framing::split(data, header) else { continue };
-            if last.replace(key) == Some(key) || client.known(&key).is_some() || self.missing.lock().contains_key(&key)
+            if last.replace(key) == Some(key)
+                || client.known_of(&key, subject).is_some()
+                || self.missing.lock().contains_key(&key)
             {
                 continue;
             }
-            match self.noted(&key, client.schema(&key).await) {
+            match self.noted(&key, client.schema_of(&key, subject).await) {
                 Err(error) if !error.is_of_schema() => return Err(error),
                 _ => {}
             }
@@ -213,5 +236,8 @@ fn blocking<T: Send + 'static>(
 
 /// Returns the error of a registry that is only its topic.
 fn refused(problem: Problem) -> RegistryError {
+    if problem.code == 42201 {
+        return RegistryError::Schema(problem.message);
+    }
     RegistryError::Refused { url: SCHEMAS_TOPIC.to_owned(), code: problem.code.into(), message: problem.message }
 }

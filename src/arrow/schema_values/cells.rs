@@ -3,13 +3,13 @@
 //! Each column grows by one cell a row. If a value turns out to be damaged, the cells that it has added already are cut
 //! off again.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::types::{
-    ArrowPrimitiveType, Date32Type, Decimal128Type, Decimal256Type, DurationNanosecondType, Float32Type, Float64Type,
-    Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, TimestampMicrosecondType,
-    TimestampMillisecondType, TimestampNanosecondType, UInt32Type, UInt64Type,
+    ArrowPrimitiveType, Date32Type, Decimal128Type, Decimal256Type, DurationMicrosecondType, DurationNanosecondType,
+    Float32Type, Float64Type, Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, Time64NanosecondType,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, UInt32Type, UInt64Type,
 };
 use arrow_array::{
     ArrayRef, BinaryArray, BinaryViewArray, BooleanArray, DictionaryArray, FixedSizeBinaryArray, LargeBinaryArray,
@@ -18,12 +18,20 @@ use arrow_array::{
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields, TimeUnit};
 
+use super::types::Path;
+
 /// A column that grows.
 pub(super) struct Cells {
     kind: DataType,
     pub(super) store: Store,
     valid: NullBufferBuilder,
     len: usize,
+    /// How many bytes a null cell takes.
+    width: usize,
+    /// Whether a value was too large or too fine for the type.
+    overflowed: bool,
+    /// The fields of the schema that was compiled last which this struct lacks.
+    pub(super) lacks: Vec<String>,
 }
 
 /// The values of a column; null cells have any value.
@@ -118,7 +126,58 @@ impl Cells {
             }
             _ => Store::Null,
         };
-        Cells { kind: kind.clone(), store, valid: NullBufferBuilder::new(0), len: 0 }
+        let width = match &store {
+            Store::Struct(children) => 1 + children.iter().map(Cells::width).sum::<usize>(),
+            Store::Fixed(width, _) => 1 + *width,
+            _ => kind.primitive_width().unwrap_or(4),
+        };
+        let valid = NullBufferBuilder::new(0);
+        Cells { kind: kind.clone(), store, valid, len: 0, width, overflowed: false, lacks: Vec::new() }
+    }
+
+    /// Returns how many bytes a cell takes at least.
+    pub(super) fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Adds a null cell for a value that the type cannot hold, and notes that the column needs a wider one.
+    #[cold]
+    pub(super) fn overflow(&mut self) {
+        self.overflowed = true;
+        self.push_null();
+    }
+
+    fn children(&mut self) -> Vec<&mut Cells> {
+        match &mut self.store {
+            Store::List(_, items) => vec![items],
+            Store::Map(_, keys, values) => vec![keys, values],
+            Store::Struct(children) => children.iter_mut().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Adds the paths of the columns that have overflowed; `path` leads to this one.
+    pub(super) fn overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
+        if self.overflowed {
+            found.insert(path.clone());
+        }
+        for (index, child) in self.children().into_iter().enumerate() {
+            path.push(index);
+            child.overflows(path, found);
+            path.pop();
+        }
+    }
+
+    /// Takes the names of the fields that the structs in this column lack; `name` is its own.
+    pub(super) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
+        found.extend(self.lacks.drain(..).map(|field| format!("{name}.{field}")));
+        let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
+        for (index, child) in self.children().into_iter().enumerate().filter(|(_, child)| child.kind.is_nested()) {
+            match fields.get(index) {
+                Some(field) => child.take_lacks(&format!("{name}.{}", field.name()), found),
+                None => child.take_lacks(name, found),
+            }
+        }
     }
 
     /// Returns the number of cells.
@@ -243,6 +302,8 @@ impl Cells {
                 _ => numbers!(Int32Type, values),
             },
             Store::I64(values) => match &self.kind {
+                DataType::Time64(TimeUnit::Nanosecond) => numbers!(Time64NanosecondType, values),
+                DataType::Duration(TimeUnit::Microsecond) => numbers!(DurationMicrosecondType, values),
                 DataType::Time64(_) => numbers!(Time64MicrosecondType, values),
                 DataType::Duration(_) => numbers!(DurationNanosecondType, values),
                 DataType::Timestamp(unit, zone) => {

@@ -2,112 +2,177 @@
 //! version of its subject.
 //!
 //! The fields of the newest schema come first, in its order, and then those that only older ones have. Last are the fields
-//! of JSON values that no schema names.
+//! of JSON values that no schema names. The values of the sample are then read once, because some may need a wider type.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ListArray};
-use arrow_schema::{DataType, FieldRef, Fields, Schema};
+use arrow_schema::{DataType, Fields, Schema};
 
 use super::catalog::{Form, ValueSchemas};
-use super::types::{field, joined_fields};
-use super::{KEY, VALUE, avro, debezium, json, protobuf};
+use super::connect::{Changes, Connect};
+use super::plan::AsJson;
+use super::types::{field, join_fields, joined_fields, retyped, widened, wider, with_children};
+use super::{KEY, SchemaBuilder, VALUE, avro_types, debezium, json, protobuf_types};
 use crate::arrow::ScanError;
-use crate::arrow::json::{Inference, settled};
+use crate::arrow::json::Inference;
 use crate::arrow::scan::{INFERRED_FROM, Scan, ScanOptions};
 use crate::arrow::schema::{Binary, Column, Decoding, Inferred, Shape};
 use crate::registry::Parsed;
-use crate::registry::framing::{self, Framed, SchemaKey};
+use crate::registry::avro::AvroSchema;
+use crate::registry::framing::{self, SchemaKey};
 
-/// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value.
+/// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
+const PIECE: usize = 32 << 20;
+
+/// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
 pub(super) fn columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
     let fields = match schema {
-        Parsed::Avro(schema) => match avro::column_type(schema, schema.root()) {
-            DataType::Struct(fields) => fields,
-            kind if form == Form::Key => return Some(vec![field(KEY, kind)].into()),
-            kind => vec![field(VALUE, kind)].into(),
-        },
+        Parsed::Avro(schema) => return avro_columns(&[schema], form),
         Parsed::Protobuf(schema) => {
             let (name, message) = schema.message_at(&framing::path(indexes))?;
-            protobuf::columns(schema, &name, message)
+            protobuf_types::columns(schema, &name, message)
         }
-        Parsed::Json(schema) if form == Form::Key => {
-            return Some(vec![field(KEY, json::column_type(schema))].into());
+        Parsed::Json(schema) if form == Form::Key => return Some(vec![field(KEY, json::column_type(schema))].into()),
+        Parsed::Json(schema) if form == Form::Debezium => {
+            return json::columns(schema).find(debezium::OPERATION).map(|_| Connect::of_json_schema(schema).columns());
         }
         Parsed::Json(schema) => json::columns(schema),
     };
     match form {
         Form::Value => Some(fields),
-        Form::Debezium => debezium::columns(&fields),
+        Form::Debezium => debezium::row_columns(&fields),
         Form::Key => Some(vec![field(KEY, DataType::Struct(fields))].into()),
     }
 }
 
+fn avro_columns(schemas: &[&AvroSchema], form: Form) -> Option<Fields> {
+    match form {
+        Form::Value => Some(avro_types::columns(schemas)),
+        Form::Debezium => debezium::row_columns(&avro_types::columns(schemas)),
+        Form::Key => Some(vec![field(KEY, avro_types::column_type(schemas))].into()),
+    }
+}
+
+/// A schema of the sample, and how its values become JSON if they do.
+type Found = (Arc<Parsed>, Option<AsJson>);
+
 /// What a sample of records has.
 struct Seen<'a> {
     schemas: &'a ValueSchemas,
-    /// The schemas, with the indexes of Protobuf messages.
-    found: BTreeSet<(SchemaKey, Vec<u8>)>,
-    /// The schema of the last record, and whether the fields of its values are looked at.
-    last: Option<(SchemaKey, Vec<u8>, bool)>,
+    /// The schemas that the registry has, with the indexes of Protobuf messages.
+    found: BTreeMap<SchemaKey, (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>)>,
     /// The fields of values in JSON.
     objects: Inference,
+    changes: Changes,
+    /// The fields that schemas beside the payloads of changes declare; `None` if there was no change in JSON.
+    declared: Option<Fields>,
     /// Why a record has no schema.
     other: Option<&'static str>,
 }
 
 impl Seen<'_> {
     fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), ScanError> {
-        let form = self.schemas.form();
-        let (key, framed) = match framing::split(data, header) {
-            Ok(split) => split,
-            Err(reason) => {
-                match debezium::flattened(data) {
-                    Ok(change) if form == Form::Debezium => self.objects.push(&change),
-                    _ => self.other = self.other.or(Some(reason)),
+        let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
+        let object = match framing::split(data, header) {
+            Err(_) if form == Form::Debezium => self.changes.flattened(data, None).map(|it| it.map(Into::into)),
+            Err(reason) => Err(reason),
+            Ok((key, framed)) => {
+                if !self.found.contains_key(&key) {
+                    let schema = match self.schemas.get(&key) {
+                        Ok(schema) => Some(schema.parsed),
+                        // Its records are reported when they are read.
+                        Err(error) if error.is_of_schema() => None,
+                        Err(error) => return Err(error.into()),
+                    };
+                    self.found.insert(key, (schema, BTreeMap::new()));
                 }
-                return Ok(());
+                let Some((Some(schema), messages)) = self.found.get_mut(&key) else { return Ok(()) };
+                let indexes = match **schema {
+                    Parsed::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
+                    _ => &[],
+                };
+                if !messages.contains_key(indexes) {
+                    messages.insert(indexes.to_vec(), (schema.clone(), AsJson::of(schema, form, indexes)));
+                }
+                let Some((_, Some(how))) = messages.get(indexes) else { return Ok(()) };
+                how.object(schema, framed, &mut self.changes)
             }
         };
-        let is_last = |(known, indexes, _): &&(SchemaKey, Vec<u8>, bool)| {
-            *known == key && (indexes.is_empty() || framed.message().is_ok_and(|(own, _)| own == *indexes))
-        };
-        let has_objects = match self.last.as_ref().filter(is_last) {
-            Some((_, _, has_objects)) => *has_objects,
-            None => self.note(key, framed)?,
-        };
-        match form {
-            Form::Value if has_objects => self.objects.push(framed.data),
-            Form::Debezium if has_objects => {
-                if let Ok(change) = debezium::flattened(framed.data) {
-                    self.objects.push(&change);
+        match object {
+            Ok(Some(object)) => {
+                self.objects.push(&object);
+                let declared = self.declared.get_or_insert_default();
+                if before != Arc::as_ptr(&self.changes.row) {
+                    *declared = joined_fields(declared, &self.changes.row.columns());
                 }
             }
-            _ => {}
+            Ok(None) => {}
+            Err(reason) => self.other = self.other.or(Some(reason)),
         }
         Ok(())
     }
 
-    /// Adds the schema of a record; returns whether the values are objects in JSON.
-    fn note(&mut self, key: SchemaKey, framed: Framed<'_>) -> Result<bool, ScanError> {
-        let (mut indexes, mut has_objects) = (Vec::new(), false);
-        match self.schemas.get(&key) {
-            Ok(schema) => match &*schema.parsed {
-                Parsed::Protobuf(_) => {
-                    indexes = framed.message().map(|(indexes, _)| indexes.to_vec()).unwrap_or_default();
-                }
-                Parsed::Json(schema) => has_objects = !json::is_single(schema),
-                Parsed::Avro(_) => {}
-            },
-            // Its records are reported when they are read.
-            Err(error) if error.is_of_schema() => {}
-            Err(error) => return Err(error.into()),
+    /// Returns the columns of all schemas, the newest first; `None` if none gives any.
+    fn columns(&self, latest: Option<(SchemaKey, &Parsed)>) -> Option<Fields> {
+        let form = self.schemas.form();
+        let mut all: Vec<(&Parsed, &[u8])> = Vec::new();
+        if let Some((key, parsed)) = latest {
+            let own = self.found.get(&key).or(self.found.values().next_back()).and_then(|(_, it)| it.keys().next());
+            all.push((parsed, own.map_or(&[], Vec::as_slice)));
         }
-        self.found.insert((key, indexes.clone()));
-        self.last = Some((key, indexes, has_objects));
-        Ok(has_objects)
+        let found = self.found.values().rev().flat_map(|(_, messages)| messages.iter().rev());
+        all.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
+        let of_avro = all.iter().filter_map(|(parsed, _)| if let Parsed::Avro(it) = parsed { Some(it) } else { None });
+        let is_wanted = |it: &&AvroSchema| form != Form::Debezium || avro_columns(&[it], form).is_some();
+        let mut of_avro: Option<Vec<&AvroSchema>> = Some(of_avro.filter(is_wanted).collect());
+        let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, Parsed::Protobuf(_)));
+        let each = all.iter().filter_map(|(parsed, indexes)| match parsed {
+            Parsed::Avro(_) => avro_columns(&of_avro.take()?, form),
+            _ => columns(parsed, indexes, form),
+        });
+        let fields = each.chain(self.declared.clone()).reduce(|one, other| join_fields(&one, &other, is_protobuf))?;
+        // A string of JSON in a column of another language's bytes would count as hexadecimal digits.
+        let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, Parsed::Json(_))).count();
+        let is_mixed = form != Form::Debezium && of_json > 0 && of_json < all.len();
+        let texts = || fields.iter().map(|field| retyped(field, without_bytes(field.data_type()))).collect();
+        Some(if is_mixed { texts() } else { fields.clone() })
+    }
+}
+
+fn without_bytes(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Binary | DataType::FixedSizeBinary(_) => DataType::Utf8,
+        kind => with_children(kind, |_, field| without_bytes(field.data_type())),
+    }
+}
+
+/// Gets the value of a record, and the header that may have the id of its schema.
+type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), ScanError>;
+
+/// Returns the same columns with types that hold all values that `each` passes on.
+fn fitted(
+    schemas: &Arc<ValueSchemas>,
+    mut fields: Fields,
+    each: impl Fn(Look<'_>) -> Result<(), ScanError>,
+) -> Result<Fields, ScanError> {
+    loop {
+        let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
+        let (mut builder, mut overflows) = (new(), HashSet::new());
+        each(&mut |data, header| {
+            builder.push_with(Some(data), header);
+            if builder.size() >= PIECE {
+                overflows.extend(std::mem::replace(&mut builder, new()).finish()?.overflows);
+            }
+            Ok(())
+        })?;
+        overflows.extend(builder.finish()?.overflows);
+        match widened(&fields, &overflows, &wider) {
+            wider if wider == fields => return Ok(fields),
+            wider => fields = wider,
+        }
     }
 }
 
@@ -120,54 +185,48 @@ impl Scan {
     /// [`ScanError::Registry`]; [`ScanError::Invalid`] if there are records, and none has a schema.
     pub fn infer_schemas(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<Schema, ScanError> {
         let form = schemas.form();
-        let mut seen = Seen {
-            schemas,
-            found: BTreeSet::new(),
-            last: None,
-            objects: Inference::new(std::iter::empty()),
-            other: None,
-        };
+        schemas.set_topic(self.topic());
+        let (objects, changes) = (Inference::new(std::iter::empty()), Changes::default());
+        let mut seen = Seen { schemas, found: BTreeMap::new(), objects, changes, declared: None, other: None };
+        let (mut sample, mut size) = (Vec::new(), 0);
         match rows {
-            Some(rows) => self.samples(rows as u64).iter().try_for_each(|scan| scan.look(&mut seen))?,
-            None => self.look(&mut seen)?,
+            None => self.look(form, &mut |data, header| seen.add(data, header))?,
+            Some(rows) => self.samples(rows as u64).iter().try_for_each(|scan| {
+                scan.look(form, &mut |data, header| {
+                    size += data.len();
+                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
+                    seen.add(data, header)
+                })
+            })?,
         }
-        let mut fields = Fields::empty();
         // The subject has the columns of a topic without records.
         let latest = schemas.latest(&form.subject(self.topic()))?;
-        if latest.is_none() && seen.found.is_empty() {
+        if latest.is_none() && seen.found.is_empty() && (rows.is_some() || seen.declared.is_none()) {
             let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
-            let all = Scan::new(self.source.clone(), options)?;
-            all.samples(INFERRED_FROM as u64).iter().try_for_each(|scan| scan.look(&mut seen))?;
+            let all = Scan::new(self.source.clone(), options)?.samples(INFERRED_FROM as u64);
+            all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
         }
-        let mut add = |parsed: &Parsed, indexes: &[u8]| {
-            if let Some(new) = columns(parsed, indexes, form) {
-                fields = joined_fields(&fields, &new);
-            }
+        let declared = seen.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
+        // Among changes in JSON, a value that begins with 0 is only a damaged record.
+        if let Some(key) = seen.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
+            schemas.get(key)?;
+        }
+        let observed = seen.objects.finish().map_err(ScanError::Invalid)?.fields;
+        let fields = match declared.map(|declared| json::with_observed(&declared, &observed)) {
+            Some(row) if form == Form::Debezium => debezium::with_own(&row),
+            fields => fields.unwrap_or_default(),
         };
-        if let Some(latest) = latest {
-            let own = seen.found.iter().find(|(key, _)| *key == SchemaKey::Id(latest.id)).or(seen.found.last());
-            add(&latest.parsed, own.map_or(&[][..], |(_, indexes)| indexes));
+        if let Some(reason) = seen.other.filter(|_| fields.is_empty()) {
+            let (topic, what) = (self.topic(), if form == Form::Key { KEY } else { VALUE });
+            return Err(ScanError::Invalid(format!(
+                "no {what} of topic {topic} has a schema that gives columns: {reason}"
+            )));
         }
-        for (key, indexes) in seen.found.iter().rev() {
-            if let Ok(schema) = schemas.get(key) {
-                add(&schema.parsed, indexes);
-            }
-        }
-        let mut objects: Fields = seen.objects.finish().map_err(ScanError::Invalid)?.fields;
-        if form == Form::Debezium {
-            objects = debezium::typed(&objects);
-        }
-        let is_new = |new: &&FieldRef| !fields.iter().any(|known| known.name() == new.name());
-        let new: Vec<FieldRef> =
-            objects.iter().filter(is_new).map(|new| field(new.name(), settled(new.data_type()))).collect();
-        let fields: Fields = fields.iter().cloned().chain(new).collect();
-        match seen.other {
-            Some(reason) if fields.is_empty() => {
-                let (topic, what) = (self.topic(), if form == Form::Key { KEY } else { VALUE });
-                Err(ScanError::Invalid(format!("no {what} of topic {topic} has a schema that gives columns: {reason}")))
-            }
-            _ => Ok(Schema::new(fields)),
-        }
+        let fields = fitted(schemas, fields, |look| match rows {
+            None => self.look(form, look),
+            Some(_) => sample.iter().try_for_each(|(data, header)| look(data, header.as_deref())),
+        })?;
+        Ok(Schema::new(fields))
     }
 
     /// Returns the type of the column of keys, from about `rows` records, or from all if it is `None`; null if no record
@@ -181,8 +240,7 @@ impl Scan {
     }
 
     /// Looks at the records of this scan.
-    fn look(&self, seen: &mut Seen<'_>) -> Result<(), ScanError> {
-        let form = seen.schemas.form();
+    fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
         let shown = if form == Form::Key { Column::Key } else { Column::Value };
         let shape = Shape {
             columns: [shown, Column::Headers].map(|column| (column.name().to_owned(), column)).into(),
@@ -199,7 +257,7 @@ impl Scan {
         while let Some(batch) = reader.next_batch()? {
             let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
             for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {
-                seen.add(data.value(row), header(headers, row, form.header()).as_deref())?;
+                look(data.value(row), header(headers, row, form.header()))?;
             }
         }
         Ok(())
@@ -207,13 +265,12 @@ impl Scan {
 }
 
 /// Returns the header that has the id of a schema.
-fn header(headers: &ListArray, row: usize, name: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a [u8]> {
     if headers.value_length(row) == 0 {
         return None;
     }
-    let pairs = headers.value(row);
-    let pairs = pairs.as_struct();
+    let (pairs, ends) = (headers.values().as_struct(), headers.value_offsets());
     let (keys, values) = (pairs.column(0).as_string::<i32>(), pairs.column(1).as_binary::<i32>());
-    let at = (0..pairs.len()).find(|at| keys.value(*at).as_bytes() == name)?;
-    values.is_valid(at).then(|| values.value(at).to_vec())
+    let at = (ends[row] as usize..ends[row + 1] as usize).find(|at| keys.value(*at).as_bytes() == name)?;
+    values.is_valid(at).then(|| values.value(at))
 }

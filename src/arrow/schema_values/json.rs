@@ -4,23 +4,81 @@
 //! |---|---|
 //! | integer, number, boolean, string | int64, float64, boolean, text |
 //! | object with properties, array with one schema for its items | struct, list |
+//! | a type with `strandline.type`, which the schema of a frame has | the date, time, decimal or bytes that it names |
 //! | a type or null | that type, with nulls |
 //! | anything else, such as an object with any properties | text: JSON |
 //!
 //! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
 
-use arrow_schema::{DataType, Fields};
+use arrow_schema::{DataType, Fields, TimeUnit};
 use serde_json::{Map, Value};
 
 use super::VALUE;
-use super::types::{Around, field, joined, joined_fields, list};
+use super::types::{Around, MAX_DIGITS, field, joined, joined_fields, list, merge_fields};
+use crate::arrow::json::settled;
 use crate::registry::json::{JsonSchema, Node};
+
+/// The keyword with the type of a frame's column, if JSON lacks that type.
+pub(super) const EXACT: &str = "strandline.type";
+
+/// Returns the values of [`EXACT`] with their types, except those of decimals.
+fn exact_types() -> impl Iterator<Item = (String, DataType)> {
+    let units = [("millis", TimeUnit::Millisecond), ("micros", TimeUnit::Microsecond), ("nanos", TimeUnit::Nanosecond)];
+    let times = units.into_iter().flat_map(|(name, unit)| {
+        let is_coarse = unit == TimeUnit::Millisecond;
+        let kinds = [
+            ("timestamp", Some(DataType::Timestamp(unit, Some("UTC".into())))),
+            ("local-timestamp", Some(DataType::Timestamp(unit, None))),
+            ("time", Some(if is_coarse { DataType::Time32(unit) } else { DataType::Time64(unit) })),
+            ("duration", (!is_coarse).then_some(DataType::Duration(unit))),
+        ];
+        kinds.into_iter().filter_map(move |(word, kind)| Some((format!("{word}-{name}"), kind?)))
+    });
+    let others = [("date", DataType::Date32), ("bytes", DataType::Binary), ("uint64", DataType::UInt64)];
+    times.chain(others.map(|(name, kind)| (name.to_owned(), kind)))
+}
+
+/// Returns the value of [`EXACT`] for a column; `None` if it needs none.
+pub(super) fn exact_name(kind: &DataType) -> Option<String> {
+    use DataType::*;
+    let finer = |unit: &TimeUnit| if *unit == TimeUnit::Second { TimeUnit::Millisecond } else { *unit };
+    let kind = match kind {
+        Decimal32(digits, scale) | Decimal64(digits, scale) | Decimal128(digits, scale) | Decimal256(digits, scale) => {
+            return Some(format!("decimal({digits},{scale})"));
+        }
+        Timestamp(unit, zone) => Timestamp(finer(unit), zone.as_ref().map(|_| "UTC".into())),
+        Time32(unit) => Time32(finer(unit)),
+        Duration(TimeUnit::Second | TimeUnit::Millisecond) => Duration(TimeUnit::Microsecond),
+        LargeBinary | BinaryView | FixedSizeBinary(_) => Binary,
+        kind => kind.clone(),
+    };
+    exact_types().find(|(_, known)| *known == kind).map(|(name, _)| name)
+}
+
+fn exact_type(name: &str) -> Option<DataType> {
+    let Some(numbers) = name.strip_prefix("decimal(") else {
+        return exact_types().find(|(known, _)| known == name).map(|(_, kind)| kind);
+    };
+    let (digits, scale) = numbers.strip_suffix(')')?.split_once(',')?;
+    let (digits, scale) = (digits.parse::<u8>().ok()?.clamp(1, MAX_DIGITS), scale.parse::<u8>().ok()?);
+    Some(if scale <= digits { DataType::Decimal128(digits, scale as i8) } else { DataType::Utf8 })
+}
+
+/// Returns a type with only the types of JSON in it.
+pub(super) fn without_exact(kind: &DataType) -> DataType {
+    match kind {
+        DataType::UInt64 => DataType::Int64,
+        DataType::Decimal128(..) => DataType::Float64,
+        kind if kind.is_temporal() || *kind == DataType::Binary => DataType::Utf8,
+        kind => super::types::with_children(kind, |_, field| without_exact(field.data_type())),
+    }
+}
 
 /// Returns the columns of the values that a schema describes.
 pub(super) fn columns(schema: &JsonSchema) -> Fields {
     match column_type(schema) {
-        DataType::Struct(fields) => fields,
         kind if is_single(schema) => vec![field(VALUE, kind)].into(),
+        DataType::Struct(fields) => fields,
         _ => Fields::empty(),
     }
 }
@@ -32,10 +90,23 @@ pub(super) fn column_type(schema: &JsonSchema) -> DataType {
 
 /// Returns whether the values are no objects.
 pub(super) fn is_single(schema: &JsonSchema) -> bool {
-    match schema.root().value.get("type") {
-        Some(Value::String(name)) => name != "object",
+    allows_other(schema, schema.root(), &mut 1000, 0)
+}
+
+/// Returns whether a schema names a type that is neither an object nor null, also in a choice or by a reference.
+fn allows_other(schema: &JsonSchema, node: Node<'_>, left: &mut usize, depth: usize) -> bool {
+    *left = left.saturating_sub(1);
+    match node.value.get("type") {
+        _ if *left == 0 || depth > 20 => false,
+        Some(Value::String(name)) => name != "object" && (depth == 0 || name != "null"),
         Some(Value::Array(names)) => names.iter().all(|name| name != "object"),
-        _ => false,
+        _ => {
+            let target =
+                node.value.get("$ref").and_then(Value::as_str).and_then(|it| schema.resolve(it, node.document));
+            let choices = ["anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value.get(keyword)?.as_array());
+            let mut inner = choices.flatten().map(|value| Node { value, ..node }).chain(target);
+            inner.any(|inner| allows_other(schema, inner, left, depth + 1))
+        }
     }
 }
 
@@ -44,10 +115,35 @@ type Schemas = Around<usize>;
 
 fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataType {
     let Some(object) = node.value.as_object() else { return DataType::Utf8 };
+    if let Some(kind) = object.get(EXACT).and_then(Value::as_str).and_then(exact_type) {
+        return kind;
+    }
     match object.get("type") {
         Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => named(schema, node, name, around),
-        _ => around.column(std::ptr::from_ref(node.value) as usize, |around| parent(schema, node, object, around)),
+        _ => around.column(std::ptr::from_ref(node.value) as usize, size(object), |around| {
+            parent(schema, node, object, around)
+        }),
     }
+}
+
+/// Returns how many schemas are directly within one.
+fn size(object: &Map<String, Value>) -> usize {
+    let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| object.get(keyword)?.as_array());
+    lists.map(Vec::len).sum::<usize>() + object.get("properties").and_then(Value::as_object).map_or(0, Map::len)
+}
+
+/// Returns the fields that schemas declare, with those that only the values have, at every depth.
+pub(super) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
+    fn merge(declared: &DataType, observed: &DataType) -> DataType {
+        match (declared, observed) {
+            (DataType::Struct(one), DataType::Struct(other)) => DataType::Struct(merge_fields(one, other, merge)),
+            (DataType::List(one), DataType::List(other)) => list(merge(one.data_type(), other.data_type())),
+            (DataType::Null, _) => observed.clone(),
+            _ => declared.clone(),
+        }
+    }
+    let DataType::Struct(observed) = settled(&DataType::Struct(observed.clone())) else { return declared.clone() };
+    merge_fields(declared, &observed, merge)
 }
 
 /// Returns the column for a schema that may have others in it.
@@ -66,7 +162,8 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
     match object.get("type") {
         Some(Value::String(name)) => named(schema, node, name, around),
         Some(Value::Array(names)) => {
-            let kinds = names.iter().filter_map(Value::as_str).map(|name| named(schema, node, name, around));
+            let names: std::collections::BTreeSet<&str> = names.iter().filter_map(Value::as_str).collect();
+            let kinds = names.into_iter().map(|name| named(schema, node, name, around));
             kinds.reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Utf8)
         }
         _ if object.contains_key("properties") => named(schema, node, "object", around),

@@ -4,47 +4,77 @@
 //! |---|---|
 //! | [`catalog`] | the schemas, which are requested when the first value with one is read |
 //! | `infer` | the columns of a topic: those of all its schemas |
-//! | `types` | the type of a column whose schemas differ |
-//! | `avro`, `protobuf`, `json` | from a schema to columns, and from values to cells |
-//! | `debezium` | changes of a database: the row, the operation and the time |
+//! | `types`, `logical` | the type of a column whose schemas differ; dates, times and decimals |
+//! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
+//! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
+//! | `avro`, `protobuf`, `budget` | from values to cells, and what a value may cost |
+//! | `avro_json`, `protobuf_json`, `texts` | values as JSON |
+//! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
 //! | `cells` | the columns while they grow |
-//! | `write`, `write_protobuf`, `write_json` | rows as values with a schema |
+//! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
+//! | `write`, `write_avro`, `write_protobuf`, `write_json` and others | rows as values with a schema |
 //!
 //! Each schema is compiled once a record batch, for the columns that are wanted. Then a value is read from its bytes
 //! into the cells, without anything in between. A value that is damaged becomes null in all columns, and is reported.
 
+pub mod alone;
 mod avro;
+mod avro_json;
+mod avro_plan;
+mod avro_types;
+mod budget;
 pub mod catalog;
 mod cells;
+mod connect;
 mod debezium;
 mod infer;
 mod json;
+mod logical;
+mod plan;
 mod protobuf;
+mod protobuf_json;
+mod protobuf_plan;
+mod protobuf_types;
+mod texts;
 pub(super) mod types;
 pub(super) mod write;
+mod write_avro;
+mod write_cells;
 pub(super) mod write_json;
 pub(super) mod write_protobuf;
+mod write_protobuf_schema;
+mod write_schema;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow_array::{Array, ArrayRef, StructArray, new_null_array};
+use arrow_array::{Array, ArrayRef, new_null_array};
 use arrow_cast::cast;
-use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
 use arrow_select::concat::concat;
 
-use self::avro::Decoded;
+pub use self::alone::{json_text, single};
 use self::catalog::{Form, ValueSchemas};
-use self::cells::{Cells, Store};
-use super::json::{JsonBuilder, Reason, count};
+use self::cells::Cells;
+use self::connect::Changes;
+use self::debezium::Own;
+use self::plan::Read;
+use self::types::Path;
+use super::json::{JsonBuilder, Misfit, Reason, count, is_number};
 use super::schema::Inferred;
 use super::{ScanError, SendError};
 use crate::client::ClientError;
 use crate::record::Headers;
 use crate::registry::Parsed;
-use crate::registry::avro::Kind;
 use crate::registry::client::{Registered, RegistryClient};
 use crate::registry::framing::{self, Framed, SchemaKey};
+
+/// Why a value cannot be read.
+type Decoded<T = ()> = Result<T, &'static str>;
+
+const MISFIT: &str = "its schema has another type than the column";
+/// How many bytes the cells of one record batch may take besides the bytes of the values.
+const MOST_GROWN: usize = 1 << 30;
 
 /// The column of values that are no records.
 pub(super) const VALUE: &str = "value";
@@ -59,11 +89,11 @@ pub(super) trait WritesRows: std::fmt::Debug + Send + Sync {
     /// The types to which the columns are cast.
     fn kinds(&self) -> &[DataType];
 
-    /// Writes the value of a row from columns that were cast.
+    /// Writes the value of a row from columns that were cast. Returns `false` if the record has no value.
     ///
     /// # Errors
     /// Why it cannot be written.
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<(), ClientError>;
+    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, ClientError>;
 }
 
 /// Whether a cell was written; otherwise the reason why not.
@@ -96,6 +126,8 @@ pub(super) struct Finished {
     pub(super) left_out: BTreeMap<String, u64>,
     /// Whether a schema has a type that its column cannot take.
     pub(super) outgrown: bool,
+    /// The columns that have a value which their type cannot hold.
+    overflows: HashSet<Path>,
 }
 
 /// Collects the values of a record batch.
@@ -114,6 +146,11 @@ pub(super) struct SchemaBuilder {
     before: usize,
     rows: usize,
     size: usize,
+    /// The bytes of a row of nulls, and those of all cells besides the bytes of the values.
+    width: usize,
+    grown: usize,
+    changes: Changes,
+    overflows: HashSet<Path>,
     bad: Vec<BadValue>,
     left_out: BTreeMap<String, u64>,
     outgrown: bool,
@@ -139,30 +176,22 @@ struct Plan {
     rows: u64,
 }
 
-enum Read {
-    Record(avro::Fields),
-    /// The whole value in the column with this index, if it is wanted.
-    Single(Option<(usize, avro::Read)>),
-    Change(debezium::Plan),
-    Message(protobuf::Plan),
-    /// The whole message in the first column.
-    SingleMessage(protobuf::Plan),
-    /// JSON; with a name, the whole value is in the column with this name.
-    Json(Option<&'static str>),
-}
-
 impl SchemaBuilder {
     /// Creates a builder of the columns in `wanted`.
     pub(super) fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: Inferred) -> SchemaBuilder {
-        let part = Part::Cells(new_cells(&wanted));
+        let cells = new_cells(wanted.fields());
         SchemaBuilder {
+            width: cells.iter().map(Cells::width).sum(),
+            grown: 0,
+            changes: Changes::new(Own::of(wanted.fields()).names(wanted.fields())),
+            overflows: HashSet::new(),
             schemas: schemas.clone(),
             wanted,
             inferred,
             plans: Vec::new(),
             by_key: HashMap::new(),
             last: None,
-            part,
+            part: Part::Cells(cells),
             parts: Vec::new(),
             before: 0,
             rows: 0,
@@ -176,15 +205,32 @@ impl SchemaBuilder {
 
     /// Returns about how many bytes the values have.
     pub(super) fn size(&self) -> usize {
-        self.size
+        self.size.max(self.grown)
     }
 
     /// Adds the value of a record.
     #[inline]
     pub(super) fn push(&mut self, value: Option<&[u8]>, headers: Headers<'_>) {
+        let name = self.schemas.form().header();
+        let header = match headers.len() {
+            0 => None,
+            _ => headers.into_iter().find(|header| header.key == name).and_then(|header| header.value),
+        };
+        self.push_with(value, header);
+    }
+
+    /// Adds a value, with the header that may have the id of its schema.
+    #[inline]
+    fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
+        self.grown += self.width;
+        if self.grown > MOST_GROWN {
+            let sentence = "the columns of one record batch would take more than 1 GiB: select fewer of them";
+            self.failed.get_or_insert_with(|| ScanError::Invalid(sentence.to_owned()));
+            return;
+        }
         let Some(value) = value else { return self.push_null() };
         self.size += value.len();
-        if let Err(reason) = self.read(value, headers) {
+        if let Err(reason) = self.read(value, header) {
             self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason });
             self.push_null();
         }
@@ -198,16 +244,15 @@ impl SchemaBuilder {
         self.rows += 1;
     }
 
-    fn read(&mut self, value: &[u8], headers: Headers<'_>) -> Result<(), String> {
+    fn read(&mut self, value: &[u8], header: Option<&[u8]>) -> Result<(), String> {
         let form = self.schemas.form();
-        let header = match headers.len() {
-            0 => None,
-            _ => headers.into_iter().find(|header| header.key == form.header()).and_then(|header| header.value),
-        };
         let (key, framed) = match framing::split(value, header) {
             Ok(split) => split,
             // The usual JSON of Debezium has no schema in a registry.
-            Err(_) if form == Form::Debezium => return self.read_json(None, value),
+            Err(_) if form == Form::Debezium => {
+                let change = self.changes.flattened(value, None)?;
+                return self.read_json(change.as_deref());
+            }
             Err(reason) => return Err(reason.to_owned()),
         };
         let (index, data) = match self.last_plan(key, framed)? {
@@ -224,9 +269,9 @@ impl SchemaBuilder {
         self.last = Some(index);
         let plan = &mut self.plans[index];
         let read = plan.read.as_ref().map_err(Clone::clone)?;
-        if let Read::Json(alone) = read {
-            let alone = *alone;
-            return self.read_json(alone, data);
+        if let Read::Json(how) = read {
+            let object = how.object(&plan.schema, framed, &mut self.changes)?;
+            return self.read_json(object.as_deref());
         }
         if matches!(self.part, Part::Json(_)) {
             self.turn(false).map_err(|error| error.to_string())?;
@@ -234,9 +279,12 @@ impl SchemaBuilder {
         let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         let row = self.rows - self.before;
-        if let Err(reason) = decode(&plan.schema, read, data, cells, row) {
-            cells.iter_mut().for_each(|cells| cells.truncate(row));
-            return Err(reason.to_owned());
+        match read.decode(&plan.schema, data, cells, row) {
+            Ok(grown) => self.grown += grown,
+            Err(reason) => {
+                cells.iter_mut().for_each(|cells| cells.truncate(row));
+                return Err(reason.to_owned());
+            }
         }
         plan.rows += 1;
         self.rows += 1;
@@ -257,18 +305,13 @@ impl SchemaBuilder {
         Ok((indexes == plan.indexes).then_some((last, data)))
     }
 
-    /// Adds a value in JSON; with `alone`, the whole value is in the column with this name.
-    fn read_json(&mut self, alone: Option<&str>, data: &[u8]) -> Result<(), String> {
-        let changed = match (alone, self.schemas.form()) {
-            (Some(name), _) => Some([b"{\"", name.as_bytes(), b"\":", data, b"}"].concat()),
-            (None, Form::Debezium) => Some(debezium::flattened(data)?),
-            (None, _) => None,
-        };
+    /// Adds an object in JSON, or a row of nulls.
+    fn read_json(&mut self, object: Option<&[u8]>) -> Result<(), String> {
         if matches!(self.part, Part::Cells(_)) {
             self.turn(true).map_err(|error| error.to_string())?;
         }
         if let Part::Json(json) = &mut self.part {
-            json.push(Some(changed.as_deref().unwrap_or(data)));
+            json.push(object);
             self.rows += 1;
         }
         Ok(())
@@ -293,23 +336,29 @@ impl SchemaBuilder {
             return *known;
         }
         let form = self.schemas.form();
-        let names: Vec<&str> = self.wanted.fields().iter().map(|field| field.name().as_str()).collect();
-        let read = match &mut self.part {
-            Part::Cells(cells) => compile(&schema.parsed, form, indexes, &names, cells),
+        let (fields, mut left_out, mut spare) = (self.wanted.fields(), Vec::new(), Vec::new());
+        let cells = match &mut self.part {
+            Part::Cells(cells) => cells,
             // The cells of the next part have dictionaries of their own.
-            Part::Json(_) => compile(&schema.parsed, form, indexes, &names, &mut new_cells(&self.wanted)),
+            Part::Json(_) => {
+                spare.extend(new_cells(fields));
+                &mut spare
+            }
         };
+        let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut left_out);
         self.outgrown |= read.is_err();
-        // The decoder of JSON counts the fields of each value itself.
-        let counts = self.inferred == Inferred::Fields && !matches!(read, Ok(Read::Json(_)));
-        let written = infer::columns(&schema.parsed, indexes, form).filter(|_| counts).unwrap_or_default();
-        let left_out = written.iter().map(|field| field.name()).filter(|name| !names.contains(&name.as_str()));
+        if self.inferred != Inferred::Fields {
+            left_out.clear();
+        }
+        cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
+        left_out.sort_unstable();
+        left_out.dedup();
         self.plans.push(Plan {
             key,
             indexes: indexes.to_vec(),
             schema: schema.parsed.clone(),
             read: read.map_err(|reason| format!("{key} cannot be read into these columns: {reason}")),
-            left_out: left_out.cloned().collect(),
+            left_out,
             rows: 0,
         });
         self.by_key.insert((key, indexes.to_vec()), self.plans.len() - 1);
@@ -326,16 +375,17 @@ impl SchemaBuilder {
                 });
                 Part::Json(Box::new(JsonBuilder::new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), self.inferred)))
             }
-            false => Part::Cells(new_cells(&self.wanted)),
+            false => Part::Cells(new_cells(self.wanted.fields())),
         };
         let part = std::mem::replace(&mut self.part, next);
         self.end_part(part)?;
         // The plans refer to the dictionaries of the part that has ended.
         if let Part::Cells(cells) = &mut self.part {
-            let names: Vec<&str> = self.wanted.fields().iter().map(|field| field.name().as_str()).collect();
+            let (form, fields) = (self.schemas.form(), self.wanted.fields());
             for plan in &mut self.plans {
                 if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
-                    let read = compile(&plan.schema, self.schemas.form(), &plan.indexes, &names, cells);
+                    let read = Read::compile(&plan.schema, form, &plan.indexes, fields, cells, &mut Vec::new());
+                    cells.iter_mut().for_each(|cells| cells.take_lacks("", &mut Vec::new()));
                     plan.read = read.map_err(str::to_owned);
                 }
             }
@@ -349,16 +399,29 @@ impl SchemaBuilder {
             return Ok(());
         }
         let columns = match part {
-            Part::Cells(cells) => cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>()?,
+            Part::Cells(mut cells) => {
+                (0..).zip(&mut cells).for_each(|(index, cells)| cells.overflows(&mut vec![index], &mut self.overflows));
+                cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>()?
+            }
             Part::Json(json) => {
                 let decoded = json.finish()?;
                 for bad in decoded.bad {
                     let reason = match bad.reason {
                         Reason::Value(reason) => reason,
-                        Reason::Field(misfit) => format!("{} = {}, {}", misfit.field, misfit.value, misfit.problem),
+                        Reason::Field(misfit) => {
+                            // A field that no schema names may have got its type from other records.
+                            self.outgrown |= !misfit.is_unreadable;
+                            self.overflows.extend(self.overflow_of(&misfit));
+                            format!("{} = {}, {}", misfit.field, misfit.value, misfit.problem)
+                        }
                     };
                     self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
                 }
+                // If all records were looked at, such an object has too many names for columns.
+                let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
+                let parents =
+                    parents.collect::<HashSet<_>>().into_iter().filter_map(|it| types::find(self.wanted.fields(), it));
+                self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
                 decoded.left_out.into_iter().for_each(|(field, rows)| count(&mut self.left_out, field, rows));
                 let columns = decoded.columns.into_iter().zip(self.wanted.fields());
                 let columns = columns.map(|(column, field)| match column.data_type() == field.data_type() {
@@ -370,6 +433,20 @@ impl SchemaBuilder {
         };
         self.parts.push(columns);
         Ok(())
+    }
+
+    /// Returns the column of a JSON field whose value is valid for its schema, and too large for the column's type.
+    fn overflow_of(&self, misfit: &Misfit) -> Option<Path> {
+        let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
+        let value = misfit.value.trim_end_matches("...");
+        let is_valid = match kind {
+            _ if self.schemas.form() == Form::Debezium => true,
+            DataType::Int64 => is_number(value.as_bytes()) && !value.contains('.'),
+            DataType::Float64 => is_number(value.as_bytes()),
+            // These types are no conditions of the schema.
+            kind => json::without_exact(&kind) != kind && !kind.is_nested(),
+        };
+        is_valid.then_some(path)
     }
 
     /// Returns the columns.
@@ -396,132 +473,13 @@ impl SchemaBuilder {
             plan.left_out.iter().for_each(|field| count(&mut left_out, field.clone(), plan.rows));
         }
         self.bad.sort_by_key(|bad| bad.row);
-        Ok(Finished { columns, bad: self.bad, left_out, outgrown: self.outgrown })
+        let outgrown = self.outgrown || !self.overflows.is_empty();
+        Ok(Finished { columns, bad: self.bad, left_out, outgrown, overflows: self.overflows })
     }
 }
 
-/// Returns a value as JSON.
-///
-/// # Errors
-/// Why it cannot be read.
-pub fn json_text(schema: &Parsed, framed: Framed<'_>) -> Result<String, &'static str> {
-    let mut out = Vec::new();
-    match schema {
-        Parsed::Avro(schema) => {
-            let mut input = avro::Input::new(schema, framed.data);
-            match schema.kind(schema.root()) {
-                Kind::Bytes => avro::text(&avro::hex(framed.data), &mut out, 1),
-                _ => input.json(schema.root(), &mut out, 1)?,
-            }
-        }
-        Parsed::Protobuf(schema) => {
-            let (indexes, data) = framed.message()?;
-            let (name, _) =
-                schema.message_at(&framing::path(indexes)).ok_or("its schema has no message at these indexes")?;
-            protobuf::Input { schema }.json(&name, data, &mut out, 0)?;
-        }
-        Parsed::Json(_) => out.extend_from_slice(framed.data),
-    }
-    String::from_utf8(out).map_err(|_| "it is not UTF-8")
-}
-
-/// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
-/// JSON.
-///
-/// # Errors
-/// Why it cannot be read.
-pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, String> {
-    let (indexes, data) = match schema {
-        Parsed::Protobuf(_) => framed.message()?,
-        Parsed::Avro(_) => (&[][..], framed.data),
-        Parsed::Json(_) => return Ok(None),
-    };
-    let fields = infer::columns(schema, indexes, Form::Value).ok_or("its schema has no message at these indexes")?;
-    let wanted = Schema::new(fields.clone());
-    let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-    let mut cells = new_cells(&wanted);
-    let read = compile(schema, Form::Value, indexes, &names, &mut cells)?;
-    decode(schema, &read, data, &mut cells, 0)?;
-    let columns =
-        cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    if matches!(read, Read::Single(_)) {
-        return Ok(columns.into_iter().next());
-    }
-    let row = StructArray::try_new_with_length(fields, columns, None, 1).map_err(|error| error.to_string())?;
-    Ok(Some(Arc::new(row)))
-}
-
-fn new_cells(wanted: &Schema) -> Vec<Cells> {
-    wanted.fields().iter().map(|field| Cells::new(field.data_type())).collect()
-}
-
-/// Compiles a schema for columns with these names.
-fn compile(schema: &Parsed, form: Form, indexes: &[u8], names: &[&str], cells: &mut [Cells]) -> Decoded<Read> {
-    match schema {
-        Parsed::Avro(schema) if form == Form::Debezium => debezium::Plan::avro(schema, names, cells).map(Read::Change),
-        Parsed::Avro(schema) => match schema.kind(schema.root()) {
-            Kind::Record(_) if form != Form::Key => avro::record(schema, schema.root(), names, cells).map(Read::Record),
-            _ => {
-                let name = if form == Form::Key { KEY } else { VALUE };
-                let index = names.iter().position(|known| *known == name);
-                let read = index.map(|index| Ok((index, avro::compile(schema, schema.root(), &mut cells[index])?)));
-                read.transpose().map(Read::Single)
-            }
-        },
-        Parsed::Protobuf(schema) => {
-            let path = framing::path(indexes);
-            let (name, message) = schema.message_at(&path).ok_or("its schema has no message at these indexes")?;
-            match form {
-                Form::Debezium => debezium::Plan::protobuf(schema, &name, message, names, cells).map(Read::Change),
-                Form::Value => protobuf::Plan::new(schema, &name, message, names, cells).map(Read::Message),
-                Form::Key => {
-                    let key = cells.first_mut().ok_or("there is no column for it")?;
-                    protobuf::Plan::nested(schema, &name, message, key).map(Read::SingleMessage)
-                }
-            }
-        }
-        Parsed::Json(_) if form == Form::Key => Ok(Read::Json(Some(KEY))),
-        Parsed::Json(schema) => Ok(Read::Json(json::is_single(schema).then_some(VALUE))),
-    }
-}
-
-/// Reads a value into the next row of the columns.
-#[inline]
-fn decode(schema: &Parsed, read: &Read, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded {
-    match (schema, read) {
-        (Parsed::Avro(schema), Read::Record(fields)) => {
-            let mut input = avro::Input::new(schema, data);
-            input.fields(fields, cells)?;
-            input.end()
-        }
-        (Parsed::Avro(schema), Read::Single(read)) => {
-            if let Some((index, read)) = read {
-                let mut input = avro::Input::new(schema, data);
-                // Bytes alone are written without their length.
-                match schema.kind(schema.root()) {
-                    Kind::Bytes if schema.get(schema.root()).logical().is_none() => cells[*index].push_bytes(data)?,
-                    _ => {
-                        input.cell(read, &mut cells[*index])?;
-                        input.end()?;
-                    }
-                }
-            }
-            cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
-            Ok(())
-        }
-        (Parsed::Protobuf(schema), Read::Message(plan)) => {
-            protobuf::Input { schema }.message(data, plan, cells, row, 0)
-        }
-        (Parsed::Protobuf(schema), Read::SingleMessage(plan)) => {
-            let key = cells.first_mut().ok_or("there is no column for it")?;
-            let Store::Struct(columns) = &mut key.store else { return Err("its column is no struct") };
-            protobuf::Input { schema }.message(data, plan, columns, row, 0)?;
-            key.done();
-            Ok(())
-        }
-        (schema, Read::Change(plan)) => plan.read(schema, data, cells, row),
-        _ => Err("its schema has another type than the others"),
-    }
+fn new_cells(fields: &Fields) -> Vec<Cells> {
+    fields.iter().map(|field| Cells::new(field.data_type())).collect()
 }
 
 #[cfg(test)]

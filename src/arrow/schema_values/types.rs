@@ -6,46 +6,130 @@
 //! | numbers, of which some schemas say that they are times or decimals | times or decimals |
 //! | times in several units, decimals of several scales | the finer unit, the larger scale |
 //! | texts and names of an enum | text |
+//! | uint64 and signed integers | a decimal of 20 digits |
+//! | in Protobuf: booleans and integers; single and repeated values | the integer; a list |
 //! | records | the fields of all of them |
 //! | anything else | text; what is no text is written as JSON |
+//!
+//! A type may be too small for some values of its schema, such as nanoseconds for the year 9999. If a topic has such a
+//! value, the column gets the next type that [`wider`] names.
 
+use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 
 use crate::arrow::schema::Binary;
 
-/// The largest precision of a decimal, and the largest with 128 bits.
-pub(super) const MAX_PRECISION: u8 = 76;
-const MAX_128: u8 = 38;
+/// The largest precision of a decimal with 128 bits.
+pub(super) const MAX_DIGITS: u8 = 38;
 
-/// How deep columns may contain each other, and how many of them have others. What is beyond becomes text.
-const MAX_DEPTH: usize = 100;
-const MOST_PARENTS: usize = 10_000;
+/// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
+const MAX_DEPTH: usize = 58;
+/// How many columns a schema gets by using types again, and what a type within itself counts for.
+const MOST_REPEATED: usize = 20_000;
+const RECURSION: usize = 100;
 
 /// The types around the one whose column is being made. A type within itself has no end, and types that each contain
 /// several others can have very many columns: both become text.
 pub(super) struct Around<T> {
     types: Vec<T>,
+    seen: HashSet<T>,
+    depth: usize,
     left: usize,
 }
 
-impl<T: PartialEq> Around<T> {
+impl<T: Eq + Hash + Copy> Around<T> {
     pub(super) fn new() -> Around<T> {
-        Around { types: Vec::new(), left: MOST_PARENTS }
+        Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MOST_REPEATED }
     }
 
-    /// Returns the column that `make` makes for a type with others in it.
-    pub(super) fn column(&mut self, id: T, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
-        if self.left == 0 || self.types.len() >= MAX_DEPTH || self.types.contains(&id) {
+    /// Returns the column that `make` makes for a type with this many fields.
+    pub(super) fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+        if self.types.contains(&id) {
+            self.left = self.left.saturating_sub(RECURSION);
             return DataType::Utf8;
         }
-        self.left -= 1;
+        if !self.seen.insert(id) {
+            let Some(left) = self.left.checked_sub(fields + 1) else { return DataType::Utf8 };
+            self.left = left;
+        }
         self.types.push(id);
-        let kind = make(self);
+        let kind = self.inside(1, make);
         self.types.pop();
         kind
     }
+
+    /// Returns the column that `make` makes for a type that takes this many levels in Arrow.
+    pub(super) fn inside(&mut self, levels: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+        if self.depth + levels > MAX_DEPTH {
+            return DataType::Utf8;
+        }
+        self.depth += levels;
+        let kind = make(self);
+        self.depth -= levels;
+        kind
+    }
+}
+
+/// Returns a field with a note in its metadata about what it holds.
+pub(super) fn marked(name: &str, kind: DataType, key: &str, note: &str) -> FieldRef {
+    Arc::new(Field::new(name, kind, true).with_metadata(HashMap::from([(key.to_owned(), note.to_owned())])))
+}
+
+/// Returns the same field with another type.
+pub(super) fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
+    Arc::new(field.as_ref().clone().with_data_type(kind))
+}
+
+/// Returns the same type with `change` applied to the fields directly within it, each with its index.
+pub(super) fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
+    match kind {
+        DataType::List(item) => DataType::List(retyped(item, change(0, item))),
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().enumerate().map(|(at, field)| retyped(field, change(at, field))).collect())
+        }
+        DataType::Map(entry, sorted) => {
+            DataType::Map(retyped(entry, with_children(entry.data_type(), change)), *sorted)
+        }
+        kind => kind.clone(),
+    }
+}
+
+/// Returns the type for a column that has a value which this type cannot hold. Text holds every value.
+pub(super) fn wider(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
+        DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
+        DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
+        _ => DataType::Utf8,
+    }
+}
+
+/// The indexes that lead from a table to a column within others.
+pub(super) type Path = Vec<usize>;
+
+/// Returns the fields with `wider` applied to the columns at these paths.
+pub(super) fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
+    fn at(kind: &DataType, path: &mut Path, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> DataType {
+        if paths.contains(path) {
+            return wider(kind);
+        }
+        with_children(kind, |index, child| {
+            path.push(index);
+            let kind = at(child.data_type(), path, paths, wider);
+            path.pop();
+            kind
+        })
+    }
+    let fields = fields.iter().enumerate();
+    fields.map(|(index, field)| retyped(field, at(field.data_type(), &mut vec![index], paths, wider))).collect()
+}
+
+/// Returns the index of each field by its name.
+pub(super) fn by_name(fields: &Fields) -> HashMap<&str, usize> {
+    fields.iter().map(|field| field.name().as_str()).zip(0..).collect()
 }
 
 /// Returns a field of a table: any value may lack it.
@@ -69,19 +153,15 @@ pub(super) fn names() -> DataType {
     DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
 }
 
-/// Returns the type of a decimal; `None` if there is none of this precision.
-pub(super) fn decimal(precision: u8, scale: i8) -> Option<DataType> {
-    match precision {
-        1..=MAX_128 => Some(DataType::Decimal128(precision, scale)),
-        ..=MAX_PRECISION if precision > 0 => Some(DataType::Decimal256(precision, scale)),
-        _ => None,
-    }
-}
-
 /// Returns the type that takes the values of both.
 pub(super) fn joined(one: &DataType, other: &DataType) -> DataType {
+    join(one, other, false)
+}
+
+fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
+    let joined = |one: &DataType, other: &DataType| join(one, other, is_protobuf);
     use DataType::{
-        Binary, Date32, Decimal128, Decimal256, Dictionary, FixedSizeBinary, Float32, Float64, Int32, Int64, List, Map,
+        Binary, Boolean, Date32, Decimal128, Dictionary, FixedSizeBinary, Float32, Float64, Int32, Int64, List, Map,
         Null, Struct, Time32, Time64, Timestamp, UInt32, UInt64, Utf8,
     };
     let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
@@ -91,6 +171,13 @@ pub(super) fn joined(one: &DataType, other: &DataType) -> DataType {
         (Null, other) | (other, Null) => other.clone(),
         (Int32, Int64 | UInt32) | (Int64 | UInt32, Int32) | (UInt32, Int64) | (Int64, UInt32) => Int64,
         (UInt32, UInt64) | (UInt64, UInt32) => UInt64,
+        (Int32 | Int64, UInt64) | (UInt64, Int32 | Int64) => Decimal128(20, 0),
+        (Boolean, kind) | (kind, Boolean) if is_protobuf && is_integer(kind) => kind.clone(),
+        (kind @ Decimal128(..), other) | (other, kind @ Decimal128(..))
+            if is_protobuf && (is_integer(other) || *other == Boolean) =>
+        {
+            kind.clone()
+        }
         (one, other) if is_float(one) && (is_float(other) || is_integer(other)) => Float64,
         (one, other) if is_integer(one) && is_float(other) => Float64,
         (Int32, kind @ (Date32 | Time32(_))) | (kind @ (Date32 | Time32(_)), Int32) => kind.clone(),
@@ -101,14 +188,15 @@ pub(super) fn joined(one: &DataType, other: &DataType) -> DataType {
             Timestamp(finer(*one, *other), zone.clone())
         }
         (Time32(_), kind @ Time64(_)) | (kind @ Time64(_), Time32(_)) => kind.clone(),
-        (Decimal128(p, s) | Decimal256(p, s), Decimal128(q, t) | Decimal256(q, t)) => {
+        (Time64(one), Time64(other)) => Time64(finer(*one, *other)),
+        (Decimal128(p, s), Decimal128(q, t)) => {
             let scale = *s.max(t);
             let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
-            let precision = u8::try_from(whole + i16::from(scale)).ok();
-            precision.and_then(|precision| decimal(precision, scale)).unwrap_or(Utf8)
+            Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
         }
-        (Binary | FixedSizeBinary(_), kind @ (Decimal128(..) | Decimal256(..)))
-        | (kind @ (Decimal128(..) | Decimal256(..)), Binary | FixedSizeBinary(_)) => kind.clone(),
+        (Binary | FixedSizeBinary(_), kind @ Decimal128(..)) | (kind @ Decimal128(..), Binary | FixedSizeBinary(_)) => {
+            kind.clone()
+        }
         (Binary, FixedSizeBinary(_))
         | (FixedSizeBinary(_), Binary | FixedSizeBinary(_))
         | (Utf8, Binary)
@@ -121,20 +209,29 @@ pub(super) fn joined(one: &DataType, other: &DataType) -> DataType {
             }
             _ => Utf8,
         },
-        (Struct(one), Struct(other)) => Struct(joined_fields(one, other)),
+        (Map(..), _) | (_, Map(..)) => Utf8,
+        (List(item), single) | (single, List(item)) if is_protobuf => list(joined(item.data_type(), single)),
+        (Struct(one), Struct(other)) => Struct(join_fields(one, other, is_protobuf)),
         _ => Utf8,
     }
 }
 
 /// Returns the fields of both, those of `one` first.
 pub(super) fn joined_fields(one: &Fields, other: &Fields) -> Fields {
-    let mut fields: Vec<FieldRef> = one.iter().cloned().collect();
+    join_fields(one, other, false)
+}
+
+/// Returns the fields of both like [`joined_fields`]; with `is_protobuf`, also by the rules for Protobuf.
+pub(super) fn join_fields(one: &Fields, other: &Fields, is_protobuf: bool) -> Fields {
+    merge_fields(one, other, |one, other| join(one, other, is_protobuf))
+}
+
+/// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
+pub(super) fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
+    let (mut fields, known) = (one.to_vec(), by_name(one));
     for new in other {
-        match fields.iter_mut().find(|known| known.name() == new.name()) {
-            Some(known) => {
-                let kind = joined(known.data_type(), new.data_type());
-                *known = field(new.name(), kind);
-            }
+        match known.get(new.name().as_str()) {
+            Some(at) => fields[*at] = retyped(&one[*at], merge(one[*at].data_type(), new.data_type())),
             None => fields.push(new.clone()),
         }
     }
@@ -174,17 +271,31 @@ pub(in crate::arrow) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
 
 /// Returns the type in which JSON is read for a column, before it is cast.
 pub(super) fn of_json(kind: &DataType) -> DataType {
-    let inner = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(of_json(field.data_type())));
     match kind {
-        DataType::Dictionary(..)
-        | DataType::Binary
-        | DataType::LargeBinary
-        | DataType::BinaryView
-        | DataType::FixedSizeBinary(_) => DataType::Utf8,
-        DataType::List(item) => DataType::List(inner(item)),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
-        DataType::Map(entry, sorted) => DataType::Map(inner(entry), *sorted),
-        kind => kind.clone(),
+        DataType::Dictionary(..) => DataType::Utf8,
+        kind => with_children(kind, |_, field| of_json(field.data_type())),
+    }
+}
+
+/// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items.
+pub(super) fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
+    let (mut kind, mut rest, mut path) = (DataType::Struct(fields.clone()), format!(".{name}"), Path::new());
+    loop {
+        let (index, inner) = match &kind {
+            DataType::List(item) => (0, item),
+            _ if rest.is_empty() => return Some((path, kind)),
+            DataType::Struct(fields) => {
+                let after = |own: &str| rest.strip_prefix('.')?.strip_prefix(own);
+                let leads = |own: &str| after(own).is_some_and(|after| after.is_empty() || after.starts_with('.'));
+                let found = fields.iter().enumerate().filter(|(_, field)| leads(field.name()));
+                let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
+                rest.drain(..=field.name().len());
+                (index, field)
+            }
+            _ => return None,
+        };
+        path.push(index);
+        kind = inner.data_type().clone();
     }
 }
 

@@ -10,24 +10,33 @@
 //! Everything may be null. An object has no other properties than the named ones, so that a registry accepts columns that
 //! are added later: without this condition, an earlier record could have such a property with another type.
 //!
-//! If each value of these columns is valid under the latest schema of the topic's subject, they get its id. Otherwise a new
-//! version is registered, which has the properties of the latest one too.
+//! If the latest schema of the topic's subject allows these columns, they get its id. Unless every possible value is valid
+//! under it, each row is then checked, and a null that it does not allow is left out. Otherwise a new version is the latest
+//! one with the properties that it lacks.
+
+use std::sync::Arc;
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Map, Value, json};
 
 use super::check_registers;
+use super::json::{EXACT, exact_name};
 use super::write::record_name;
 use crate::arrow::SendError;
 use crate::arrow::encoders::JSON;
+use crate::arrow::json::raw;
 use crate::registry::client::RegistryClient;
 use crate::registry::difference::Roles;
 use crate::registry::framing::put_prefix;
-use crate::registry::json::JsonSchema;
+use crate::registry::json::validate::Validator;
+use crate::registry::json::{JsonSchema, Node};
 use crate::registry::{Definition, Parsed, SchemaType};
 
+/// How many parts of a schema are looked at for one value, by references and choices.
+const MOST_PARTS: usize = 1000;
+
 /// Returns what is in front of each value: the id of a schema that these columns fit, which is registered if there is none.
-/// A single column that is no field of an object is given as `alone`.
+/// A single column that is no field of an object is given as `alone`. The schema is returned too if rows must be checked.
 ///
 /// # Errors
 /// [`SendError::Registry`]; [`SendError::Invalid`] if no schema fits and none may be registered.
@@ -36,7 +45,7 @@ pub(in crate::arrow) async fn prefix(
     topic: &str,
     columns: &[&Field],
     alone: bool,
-) -> Result<Vec<u8>, SendError> {
+) -> Result<(Vec<u8>, Option<Arc<Parsed>>), SendError> {
     let settings = registry.settings();
     let title = record_name(topic);
     let subject = settings.subjects.subject(topic, &title);
@@ -48,51 +57,168 @@ pub(in crate::arrow) async fn prefix(
     made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     made.insert("title".to_owned(), title.into());
     let made = Value::Object(made);
-    let schema = parse(&made).map_err(SendError::Invalid)?;
+    let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(SendError::Invalid)?;
+    let invalid = |problem: String| SendError::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let done = |id: i32, reader: Arc<Parsed>| {
+        let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
+        put_prefix(&mut prefix, id, None);
+        (prefix, Some(reader).filter(|reader| !reader.differences(&schema, roles, false).is_empty()))
+    };
+    let latest = registry.latest_version(&subject).await?;
+    let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
-    let mut prefix = Vec::new();
-    let mut text = made.to_string();
-    if let Some(latest) = registry.latest(&subject).await? {
-        match misfit_of(&latest.parsed, &schema) {
-            None => {
-                put_prefix(&mut prefix, latest.id, None);
-                return Ok(prefix);
-            }
-            Some(problem) => misfit = problem,
-        }
-        let fits = |value: &Value| parse(value).is_ok_and(|reader| misfit_of(&reader, &schema).is_none());
-        if let Some(extended) = extended(&latest.parsed, &made).into_iter().flatten().find(fits) {
-            text = extended.to_string();
+    if let Some((latest, Parsed::Json(known))) = latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+        let mut changes = Vec::new();
+        misfit = "its values have another type".to_owned();
+        if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
+            let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
+            misfit = format!("it does not allow the property {name:?} with the type of its column");
+            let text = changed(known.root().value, &changes).to_string();
+            next = latest.changed(text).map_err(invalid)?;
         }
     }
     check_registers(registry, &subject, &misfit)?;
-    put_prefix(&mut prefix, registry.register(&subject, &Definition::new(SchemaType::Json, text)).await?, None);
-    Ok(prefix)
+    Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 
-fn parse(schema: &Value) -> Result<Parsed, String> {
-    JsonSchema::parse(&schema.to_string(), &[]).map(Parsed::Json)
+/// A property that an object of the schema needs: the address of that object, and the property's name and schema.
+type Change = (usize, String, Value);
+
+fn address(value: &Value) -> usize {
+    std::ptr::from_ref(value) as usize
 }
 
-/// Returns why a value of the schema `made` may be invalid under `reader`; `None` if all are valid.
-fn misfit_of(reader: &Parsed, made: &Parsed) -> Option<String> {
-    let roles = Roles { old: "the latest version", new_reads: false };
-    reader.differences(made, roles, false).into_iter().next().map(|difference| difference.sentence)
-}
-
-/// Returns two versions that keep the properties of the latest one and have those of the columns in addition: the first
-/// keeps its conditions for the columns that it has, and the second has new ones. `None` if it describes no objects.
-fn extended(latest: &Parsed, made: &Value) -> Option<[Value; 2]> {
-    let Parsed::Json(latest) = latest else { return None };
-    let columns = made.get("properties")?.as_object()?;
-    let mut kept = latest.root().value.clone();
-    let properties = kept.get_mut("properties")?.as_object_mut()?;
-    for (name, schema) in columns {
-        properties.entry(name.clone()).or_insert_with(|| schema.clone());
+/// Returns a part of a schema with those that its references and choices lead to.
+fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
+    let (mut found, mut at) = (vec![node], 0);
+    while let Some(node) = found.get(at).copied().filter(|_| found.len() < MOST_PARTS) {
+        found.extend(node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)));
+        let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value[keyword].as_array());
+        found.extend(lists.flatten().map(|value| Node { value, ..node }));
+        at += 1;
     }
-    let mut changed = kept.clone();
-    changed.get_mut("properties")?.as_object_mut()?.extend(columns.clone());
-    Some([kept, changed])
+    found
+}
+
+/// Returns the first schema that `get` finds in these parts.
+fn inner<'a>(parts: &[Node<'a>], get: impl Fn(&'a Value) -> &'a Value) -> Option<Node<'a>> {
+    parts.iter().map(|part| Node { value: get(part.value), ..*part }).find(|inner| !inner.value.is_null())
+}
+
+/// Returns the types that a schema names; an integer is a number.
+fn types(schema: &Value) -> impl Iterator<Item = &str> {
+    let names = schema["type"].as_array().into_iter().flatten().chain([&schema["type"]]).filter_map(Value::as_str);
+    names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
+}
+
+/// Returns whether a part of a schema allows the kind of a column, whose own schema is `made`, and adds the properties that
+/// it needs for that.
+///
+/// # Errors
+/// A required property has no column, or a property is needed in a referenced schema.
+fn compare(schema: &JsonSchema, node: Node<'_>, made: &Value, changes: &mut Vec<Change>) -> Result<bool, String> {
+    let parts = parts(schema, node);
+    let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
+    if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
+        return Ok(false);
+    }
+    if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
+        return compare(schema, items, &made["items"], changes);
+    }
+    let objects: Vec<_> = parts
+        .iter()
+        .filter(|part| part.value["properties"].is_object() || part.value["additionalProperties"] == false)
+        .collect();
+    // Among several objects, each row is checked for the one that it fits.
+    let ([object], Some(columns)) = (&objects[..], made["properties"].as_object()) else { return Ok(true) };
+    let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    if let Some(name) = required.find(|name| !columns.contains_key(*name)) {
+        return Err(format!("property {name:?} is required and has no column: add the column"));
+    }
+    let is_closed = object.value["additionalProperties"] == false && object.value["patternProperties"].is_null();
+    for (name, column) in columns {
+        let fits = match object.value["properties"].get(name) {
+            Some(value) => compare(schema, Node { value, ..**object }, column, changes)?,
+            None => !is_closed,
+        };
+        match (fits, object.document) {
+            (true, _) => {}
+            (false, 0) => changes.push((address(object.value), name.clone(), column.clone())),
+            (false, _) => return Err(format!("property {name:?} is needed in a referenced schema: change that one")),
+        }
+    }
+    Ok(true)
+}
+
+/// Returns a copy of a schema with these changes.
+fn changed(schema: &Value, changes: &[Change]) -> Value {
+    let mut copy = match schema {
+        Value::Object(keywords) => keywords.iter().map(|(key, value)| (key.clone(), changed(value, changes))).collect(),
+        Value::Array(items) => items.iter().map(|item| changed(item, changes)).collect(),
+        other => other.clone(),
+    };
+    for (_, name, property) in changes.iter().filter(|(object, ..)| *object == address(schema)) {
+        if !copy["properties"].is_object() {
+            copy["properties"] = json!({});
+        }
+        copy["properties"][name] = property.clone();
+    }
+    copy
+}
+
+/// Checks rows against a schema.
+pub(in crate::arrow) struct Checker<'a> {
+    schema: &'a JsonSchema,
+    validator: Validator<'a>,
+}
+
+impl<'a> Checker<'a> {
+    pub(in crate::arrow) fn new(schema: &'a Parsed) -> Option<Checker<'a>> {
+        let Parsed::Json(schema) = schema else { return None };
+        Some(Checker { schema, validator: Validator::new(schema) })
+    }
+
+    /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow.
+    ///
+    /// # Errors
+    /// The condition that it breaks.
+    pub(in crate::arrow) fn check(&mut self, buffer: &mut Vec<u8>, start: usize) -> Result<(), String> {
+        let root = self.schema.root();
+        let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).map_err(|error| error.to_string());
+        if self.validator.check(root, &parse(&buffer[start..])?).is_ok() {
+            return Ok(());
+        }
+        let json = buffer.split_off(start);
+        self.without_nulls(Some(root), &json, buffer);
+        self.validator.check(root, &parse(&buffer[start..])?)
+    }
+
+    fn without_nulls(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
+        let Some(node) = node else { return out.extend_from_slice(json) };
+        if let Some(members) = raw::members(json) {
+            let parts = parts(self.schema, node);
+            out.push(b'{');
+            for (name, value) in members {
+                let own = inner(&parts, |part| &part["properties"][&*name]);
+                let own = own.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
+                if value != b"null" || own.is_none_or(|own| self.validator.check(own, &Value::Null).is_ok()) {
+                    raw::put_name(out, &name);
+                    self.without_nulls(own, value, out);
+                }
+            }
+            out.push(b'}');
+        } else if let Some(items) = raw::items(json) {
+            let own = inner(&parts(self.schema, node), |part| &part["items"]);
+            out.push(b'[');
+            for (index, item) in items.into_iter().enumerate() {
+                out.extend((index > 0).then_some(b','));
+                self.without_nulls(own, item, out);
+            }
+            out.push(b']');
+        } else {
+            out.extend_from_slice(json);
+        }
+    }
 }
 
 /// Returns the schema of an object with these columns.
@@ -103,6 +229,16 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
 
 /// Returns the schema of a column's values, as the encoders of [`crate::arrow::objects`] write them.
 fn value_schema(column: &Field) -> Value {
+    let mut schema = plain_schema(column);
+    if let Some(name) =
+        exact_name(&crate::arrow::plan::flat(column.data_type())).filter(|_| column.extension_type_name().is_none())
+    {
+        schema[EXACT] = name.into();
+    }
+    schema
+}
+
+fn plain_schema(column: &Field) -> Value {
     use DataType::*;
     let kind = super::super::plan::flat(column.data_type());
     let or_null = |name: &str| json!({"type": [name, "null"]});

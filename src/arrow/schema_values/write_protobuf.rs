@@ -1,4 +1,4 @@
-//! Rows as Protobuf messages, with the first message of their topic's schema or one that is made from the columns.
+//! Rows as Protobuf messages, with a message of their topic's schema or one that is made from the columns.
 //!
 //! | column | Protobuf |
 //! |---|---|
@@ -10,29 +10,26 @@
 //!
 //! Fields are `optional`, so that null is not 0. Protobuf has no null lists and maps: they are empty.
 //!
-//! If the columns do not fit into the schema that is there, a new version has their fields in addition, with new numbers.
-
-use std::sync::Arc;
+//! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
+//! fields that it lacks in addition, with new numbers.
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::{
-    DurationMicrosecondType, DurationNanosecondType, Float32Type, Float64Type, Int32Type, Int64Type,
-    TimestampMicrosecondType, TimestampNanosecondType, UInt32Type, UInt64Type,
-};
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field, TimeUnit};
 
-use super::protobuf::{Special, scalar_type, special};
+use super::protobuf_types::{Special, scalar_type, special};
+use super::texts::nanos;
 use super::write::record_name;
+use super::write_cells::{bytes, double, float, integer, is_null, item_of, pair_of, widest, within};
+use super::write_protobuf_schema::{Columns, candidates, extended, named};
 use super::{WritesRows, Written, check_registers};
 use crate::arrow::SendError;
 use crate::arrow::plan::flat;
 use crate::client::ClientError;
 use crate::registry::client::RegistryClient;
 use crate::registry::framing::put_prefix;
-use crate::registry::protobuf::file::{Import, Message};
 use crate::registry::protobuf::wire::{put_bytes, put_number, put_varint, zigzag};
-use crate::registry::protobuf::{self, FieldType, Found, Label, ProtoFile, ProtoSchema, Scalar, Syntax};
+use crate::registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
 use crate::registry::{Definition, Parsed, SchemaType};
 
 /// How rows become messages.
@@ -48,6 +45,8 @@ pub(in crate::arrow) struct ProtobufRecipe {
 /// How the cells of a column or of a struct's child are written.
 #[derive(Debug)]
 struct Put {
+    name: String,
+    oneof: Option<usize>,
     number: u32,
     index: usize,
     shape: Shape,
@@ -70,8 +69,10 @@ enum Write {
     Scalar(Scalar),
     /// The constants with their numbers.
     Enum(Vec<(String, i32)>),
-    /// A `Timestamp` or a `Duration`.
-    Time,
+    /// A `Timestamp`, or otherwise a `Duration`, from numbers of a unit.
+    Time(bool, TimeUnit),
+    /// A message between two tags.
+    Group(Vec<Put>),
     Wrapper(Scalar),
     Message(Vec<Put>),
 }
@@ -90,33 +91,45 @@ impl ProtobufRecipe {
         let subject = settings.subjects.subject(topic, &record_name(topic));
         let named: Vec<(&str, &DataType)> =
             columns.iter().map(|(_, field)| (field.name().as_str(), field.data_type())).collect();
-        let recipe = |id, (fields, kinds)| {
+        let recipe = |id, index: usize, fields| {
             let mut prefix = Vec::new();
-            put_prefix(&mut prefix, id, Some(&[0]));
+            put_prefix(&mut prefix, id, Some(&[index]));
+            let kinds = named.iter().map(|(_, kind)| widest(kind)).collect();
             ProtobufRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), prefix, fields, kinds }
         };
-        let mut misfit = "it does not exist".to_owned();
-        let mut file = ProtoFile {
-            syntax: Syntax::Proto3,
-            messages: vec![Message { name: record_name(topic), ..Message::default() }],
-            ..ProtoFile::default()
-        };
-        if let Some(latest) = registry.latest(&subject).await?
-            && let Parsed::Protobuf(schema) = &*latest.parsed
-        {
-            match compile_first(schema, &named) {
-                Ok(compiled) => return Ok(recipe(latest.id, compiled)),
-                Err(problem) => misfit = problem,
+        let latest = registry.latest_version(&subject).await?;
+        let (index, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+            Some((latest, Parsed::Protobuf(schema))) => {
+                let (indexes, mut misfit) = (candidates(schema, &named), None);
+                for index in indexes.iter().copied() {
+                    match compile_at(schema, index, &named) {
+                        Ok(fields) => return Ok(recipe(latest.id, index, fields)),
+                        Err(problem) => misfit.get_or_insert(problem),
+                    };
+                }
+                check_registers(registry, &subject, &misfit.unwrap_or_default())?;
+                let index = indexes.first().copied().unwrap_or(0);
+                (
+                    index,
+                    extended(schema, index, &named)
+                        .and_then(|text| latest.changed(text))
+                        .map_err(SendError::Invalid)?,
+                )
             }
-            file = schema.file().clone();
-        }
-        check_registers(registry, &subject, &misfit)?;
-        extend(&mut file, &named).map_err(SendError::Invalid)?;
-        let text = file.text();
-        let schema = ProtoSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
-        let compiled = compile_first(&schema, &named).map_err(SendError::Invalid)?;
-        let id = registry.register(&subject, &Definition::new(SchemaType::Protobuf, text)).await?;
-        Ok(recipe(id, compiled))
+            _ => {
+                check_registers(registry, &subject, "it does not exist")?;
+                let empty =
+                    ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
+                let text = empty.and_then(|empty| extended(&empty, 0, &named)).map_err(SendError::Invalid)?;
+                let schema = ProtoSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
+                (0, (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
+            }
+        };
+        let Parsed::Protobuf(schema) = &parsed else {
+            return Err(SendError::Invalid("its schema is no Protobuf".into()));
+        };
+        let fields = compile_at(schema, index, &named).map_err(SendError::Invalid)?;
+        Ok(recipe(registry.register(&subject, &definition).await?, index, fields))
     }
 }
 
@@ -129,280 +142,156 @@ impl WritesRows for ProtobufRecipe {
         &self.kinds
     }
 
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<(), ClientError> {
+    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, ClientError> {
         out.clear();
         out.extend_from_slice(&self.prefix);
         let written = message(&self.fields, columns, row, out);
         written
+            .map(|()| true)
             .map_err(|reason| ClientError::Invalid(format!("the row cannot be written as Protobuf: {reason}").into()))
     }
 }
 
-/// Adds fields for the columns that the first message of a file lacks.
-fn extend(file: &mut ProtoFile, columns: &[(&str, &DataType)]) -> Result<(), String> {
-    let message = file.messages.first_mut().ok_or("its schema has no message")?;
-    let mut imports = Vec::new();
-    add_fields(message, columns, &mut imports)?;
-    for path in imports {
-        if !file.imports.iter().any(|import| import.path == path) {
-            file.imports.push(Import { path: path.to_owned(), kind: None });
-        }
-    }
-    Ok(())
-}
-
-fn add_fields(
-    message: &mut Message,
-    columns: &[(&str, &DataType)],
-    imports: &mut Vec<&'static str>,
-) -> Result<(), String> {
-    for (name, kind) in columns {
-        if message.fields.iter().any(|field| field.name == *name) {
-            continue;
-        }
-        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-            let problem = "a field of Protobuf has letters without accents, digits and underscores";
-            return Err(format!("column {name:?}: {problem}: rename it"));
-        }
-        let (label, kind) = field_type(message, name, kind, imports)?;
-        let mut number = message.fields.iter().map(|field| field.number).max().unwrap_or(0).saturating_add(1);
-        let taken = || message.reserved.iter().chain(&message.extension_ranges);
-        while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
-            number = last.checked_add(1).ok_or("its message has no free field number")?;
-        }
-        let (name, doc, options) = ((*name).to_owned(), String::new(), Vec::new());
-        message.fields.push(protobuf::Field { name, number, label, kind, oneof: None, doc, options });
-    }
-    Ok(())
-}
-
-/// Returns the label and type of a new field. The type of a struct is added to the message.
-fn field_type(
-    message: &mut Message,
-    column: &str,
-    kind: &DataType,
-    imports: &mut Vec<&'static str>,
-) -> Result<(Option<Label>, FieldType), String> {
-    use DataType::*;
-    let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
-    let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
-    match flat(kind) {
-        Boolean => scalar(Scalar::Bool),
-        Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
-        Int64 => scalar(Scalar::Int64),
-        UInt32 => scalar(Scalar::Uint32),
-        UInt64 => scalar(Scalar::Uint64),
-        Float16 | Float32 => scalar(Scalar::Float),
-        Float64 => scalar(Scalar::Double),
-        Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
-        Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
-        Timestamp(..) => {
-            imports.push("google/protobuf/timestamp.proto");
-            known("Timestamp")
-        }
-        Duration(_) => {
-            imports.push("google/protobuf/duration.proto");
-            known("Duration")
-        }
-        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
-            match field_type(message, column, item.data_type(), imports)? {
-                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
-                    Err(format!("column {column:?} has lists in lists, which Protobuf lacks: put each into a struct"))
-                }
-                (_, kind) => Ok((Some(Label::Repeated), kind)),
-            }
-        }
-        Map(entry, _) => {
-            let Struct(pair) = entry.data_type() else {
-                return Err(format!("column {column:?} is a map without pairs"));
-            };
-            let [key, value] = &pair[..] else { return Err(format!("column {column:?} is a map without pairs")) };
-            let key = field_type(message, column, key.data_type(), imports)?.1;
-            let FieldType::Scalar(key) = key else {
-                return Err(format!("column {column:?} is a map whose keys are neither texts nor numbers"));
-            };
-            match field_type(message, column, value.data_type(), imports)? {
-                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
-                    Err(format!("column {column:?} has lists in a map, which Protobuf lacks: put each into a struct"))
-                }
-                (_, value) => Ok((None, FieldType::Map(key, Box::new(value)))),
-            }
-        }
-        Struct(fields) => {
-            let mut inner = Message { name: format!("{column}_value"), ..Message::default() };
-            let columns: Vec<(&str, &DataType)> =
-                fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect();
-            add_fields(&mut inner, &columns, imports)?;
-            let name = inner.name.clone();
-            message.messages.push(inner);
-            Ok((None, FieldType::Named(name)))
-        }
-        other => {
-            Err(format!("column {column:?} is {other}, which Protobuf does not have: cast it to text or a number"))
-        }
-    }
-}
-
-type Compiled = Result<(Vec<Put>, Vec<DataType>), String>;
-
-/// Compiles the writing of columns as the first message of a schema; returns the types to which they are cast too.
-fn compile_first(schema: &ProtoSchema, columns: &[(&str, &DataType)]) -> Compiled {
-    let (name, message) = schema.message_at(&[0]).ok_or("its schema has no message")?;
+/// Compiles the writing of columns as the message with this index in its file.
+fn compile_at(schema: &ProtoSchema, index: usize, columns: &Columns<'_>) -> Result<Vec<Put>, String> {
+    let (name, message) = schema.message_at(&[index]).ok_or("its schema has no message")?;
     compile_message(schema, &name, message, columns)
 }
 
-fn compile_message(schema: &ProtoSchema, scope: &str, message: &Message, columns: &[(&str, &DataType)]) -> Compiled {
-    use DataType::*;
-    let is_required = |field: &&protobuf::Field| field.label == Some(Label::Required);
-    let mut required = message.fields.iter().filter(is_required);
+fn compile_message(
+    schema: &ProtoSchema,
+    scope: &str,
+    message: &Message,
+    columns: &Columns<'_>,
+) -> Result<Vec<Put>, String> {
+    let is_required = |field: &protobuf::Field| {
+        field.label == Some(Label::Required)
+            || schema.feature(scope, field, "field_presence") == Some("LEGACY_REQUIRED")
+    };
+    let mut required = message.fields.iter().filter(|field| is_required(field));
     if let Some(missing) = required.find(|field| !columns.iter().any(|(name, _)| *name == field.name)) {
         return Err(format!("field {:?} is required and has no column", missing.name));
     }
-    let (mut puts, mut kinds) = (Vec::with_capacity(columns.len()), Vec::with_capacity(columns.len()));
+    let mut puts = Vec::with_capacity(columns.len());
     for (index, (name, column)) in columns.iter().enumerate() {
-        let field = message.fields.iter().find(|field| field.name == *name);
+        let field = schema.fields(scope, message).find(|field| field.name == *name);
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
         let column = flat(column);
         let misfit = || format!("column {name:?} is {column}, and its field is {}", field.kind);
-        let (shape, write, kind) = match (&field.kind, &column) {
-            (FieldType::Map(key, value), Map(entry, sorted)) => {
-                let Struct(pair) = entry.data_type() else { return Err(misfit()) };
-                let [keys, values] = &pair[..] else { return Err(misfit()) };
-                let key_kind = compile_scalar(*key, keys.data_type()).ok_or_else(misfit)?;
-                let (write, kind) = compile(schema, value, scope, values.data_type())?.ok_or_else(misfit)?;
-                let pair = [(keys, key_kind), (values, kind)];
-                let pair = pair.map(|(field, kind)| field.as_ref().clone().with_data_type(kind));
-                let entry = entry.as_ref().clone().with_data_type(Struct(pair.to_vec().into()));
-                (Shape::Map(*key), write, Map(Arc::new(entry), *sorted))
+        let (shape, kind, values) = match (&field.kind, pair_of(&column), item_of(&column)) {
+            (FieldType::Map(key, value), Some((keys, values)), _) if fits(*key, keys) => {
+                (Shape::Map(*key), &**value, values)
             }
-            (kind, List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _))
-                if field.is_repeated() =>
-            {
-                let (write, kind) = compile(schema, kind, scope, item.data_type())?.ok_or_else(misfit)?;
-                (Shape::Repeated, write, LargeList(Arc::new(Field::new("item", kind, true))))
-            }
-            _ if field.is_repeated() => return Err(misfit()),
-            (kind, _) => {
-                let (write, kind) = compile(schema, kind, scope, &column)?.ok_or_else(misfit)?;
-                let is_scalar = matches!(write, Write::Scalar(_) | Write::Enum(_)) && field.oneof.is_none();
-                let is_proto3 = schema.file_of(scope).syntax == Syntax::Proto3;
-                let is_plain = match field.label {
-                    Some(Label::Required) => true,
-                    label => is_scalar && is_proto3 && label != Some(Label::Optional),
-                };
-                (if is_plain { Shape::Plain } else { Shape::Optional }, write, kind)
-            }
+            (kind, _, Some(item)) if field.is_repeated() => (Shape::Repeated, kind, item.data_type()),
+            _ if field.is_repeated() && !column.is_null() => return Err(misfit()),
+            (kind, ..) => (Shape::Optional, kind, &column),
         };
-        puts.push(Put { number: field.number.unsigned_abs(), index, shape, write });
-        kinds.push(kind);
+        let is_group = matches!(field.kind, FieldType::Group(_))
+            || !matches!(shape, Shape::Map(_)) && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
+        let write = match compile(schema, kind, scope, values)? {
+            Some(Write::Message(puts)) if is_group => Write::Group(puts),
+            Some(Write::Time(..) | Write::Wrapper(_)) if is_group => return Err(misfit()),
+            Some(write) => write,
+            // Nothing is written for nulls.
+            None if values.is_null() && matches!(kind, FieldType::Scalar(_)) => Write::Scalar(Scalar::Bool),
+            None if values.is_null() => Write::Message(Vec::new()),
+            None => return Err(misfit()),
+        };
+        let is_scalar = matches!(write, Write::Scalar(_) | Write::Enum(_)) && !field.is_repeated();
+        let is_plain = is_required(field) || is_scalar && !schema.has_presence(scope, field);
+        let shape = if shape == Shape::Optional && is_plain { Shape::Plain } else { shape };
+        puts.push(Put {
+            name: field.name.clone(),
+            oneof: field.oneof,
+            number: field.number.unsigned_abs(),
+            index,
+            shape,
+            write,
+        });
     }
-    Ok((puts, kinds))
+    Ok(puts)
 }
 
-/// Returns how the values of a column are written, and the type to which they are cast; `None` if they do not fit.
-fn compile(
-    schema: &ProtoSchema,
-    kind: &FieldType,
-    scope: &str,
-    column: &DataType,
-) -> Result<Option<(Write, DataType)>, String> {
+/// Returns how the values of a column are written; `None` if they do not fit.
+fn compile(schema: &ProtoSchema, kind: &FieldType, scope: &str, column: &DataType) -> Result<Option<Write>, String> {
     use DataType::*;
     let column = flat(column);
     let name = match kind {
-        FieldType::Scalar(scalar) => {
-            return Ok(compile_scalar(*scalar, &column).map(|kind| (Write::Scalar(*scalar), kind)));
+        FieldType::Scalar(scalar) => return Ok(fits(*scalar, &column).then_some(Write::Scalar(*scalar))),
+        FieldType::Named(name) | FieldType::Group(name) => {
+            schema.resolve(name, scope).ok_or("its schema lacks a type")?
         }
-        FieldType::Named(name) => schema.resolve(name, scope).ok_or("its schema lacks a type")?,
-        FieldType::Map(..) | FieldType::Group(_) => return Ok(None),
+        FieldType::Map(..) => return Ok(None),
     };
-    // Coarser units are cast to microseconds.
-    let finer = |unit: &TimeUnit| if *unit == TimeUnit::Nanosecond { *unit } else { TimeUnit::Microsecond };
     Ok(match (schema.get(name), &column) {
-        (Some(Found::Enum(constants)), Utf8 | LargeUtf8 | Utf8View) => {
-            let constants = constants.values.iter().map(|value| (value.name.clone(), value.number)).collect();
-            Some((Write::Enum(constants), LargeUtf8))
+        (Some(Found::Enum(constants)), Utf8 | LargeUtf8 | Utf8View | Null) => {
+            Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
         }
+        (Some(Found::Enum(_)), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
         (Some(Found::Message(message)), _) => match (special(name, message), &column) {
-            (Some(Special::Timestamp), Timestamp(unit, _)) => {
-                Some((Write::Time, Timestamp(finer(unit), Some("UTC".into()))))
-            }
-            (Some(Special::Duration), Duration(unit)) => Some((Write::Time, Duration(finer(unit)))),
-            (Some(Special::Wrapper(scalar)), _) => {
-                compile_scalar(scalar, &column).map(|kind| (Write::Wrapper(scalar), kind))
-            }
-            (None, Struct(fields)) => {
-                let named: Vec<(&str, &DataType)> =
-                    fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect();
-                let (puts, kinds) = compile_message(schema, name, message, &named)?;
-                let fields = fields.iter().zip(kinds).map(|(field, kind)| field.as_ref().clone().with_data_type(kind));
-                Some((Write::Message(puts), Struct(fields.collect::<Vec<_>>().into())))
-            }
+            (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
+            (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
+            (Some(Special::Wrapper(scalar)), _) => fits(scalar, &column).then_some(Write::Wrapper(scalar)),
+            (None, Struct(fields)) => Some(Write::Message(compile_message(schema, name, message, &named(fields))?)),
             _ => None,
         },
         _ => None,
     })
 }
 
-/// Returns the type to which a column is cast for a scalar field; `None` if its values do not fit.
-fn compile_scalar(scalar: Scalar, column: &DataType) -> Option<DataType> {
+/// Returns whether the values of a column are of the kind of a scalar type.
+fn fits(scalar: Scalar, column: &DataType) -> bool {
     use DataType::*;
     let column = flat(column);
-    let kind = scalar_type(scalar);
-    let fits = match &kind {
-        Int32 => matches!(column, Int8 | Int16 | Int32 | UInt8 | UInt16),
-        UInt32 => matches!(column, UInt8 | UInt16 | UInt32),
-        Int64 => column.is_integer(),
-        UInt64 => column.is_unsigned_integer(),
-        Float32 => matches!(column, Float16 | Float32),
-        Float64 => column.is_floating(),
+    match scalar_type(scalar) {
         Boolean => column == Boolean,
         Utf8 => matches!(column, Utf8 | LargeUtf8 | Utf8View),
-        _ => matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_)),
-    };
-    fits.then_some(match kind {
-        Utf8 => LargeUtf8,
-        Binary => LargeBinary,
-        kind => kind,
-    })
+        Binary => matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_)),
+        _ => column.is_integer() || column.is_floating(),
+    }
 }
 
 fn message(puts: &[Put], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Written {
-    for put in puts {
-        let column = &columns[put.index];
-        if column.is_null(row) {
-            match put.shape {
-                Shape::Plain => return Err("a cell is null, and its field cannot be".to_owned()),
-                _ => continue,
-            }
+    let is_set = |put: &&Put| !is_null(&columns[put.index], row);
+    for (at, put) in puts.iter().enumerate() {
+        let rival = put.oneof.and_then(|_| puts[..at].iter().filter(is_set).find(|other| other.oneof == put.oneof));
+        let written = match (is_set(&put), put.shape, rival) {
+            (false, Shape::Plain, _) => Err("a cell is null, and its field cannot be".to_owned()),
+            (false, ..) => Ok(()),
+            (true, _, Some(other)) => Err(format!("{} of the same oneof has a value too", other.name)),
+            (true, _, None) => cell(put, &columns[put.index], row, out),
+        };
+        written.map_err(|problem| format!("{}: {problem}", put.name))?;
+    }
+    Ok(())
+}
+
+fn cell(put: &Put, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
+    let key = match put.shape {
+        Shape::Optional | Shape::Plain => return field(put.number, &put.write, column, row, out),
+        Shape::Repeated => return repeated(put, &column.as_list::<i64>().value(row), out),
+        Shape::Map(key) => key,
+    };
+    let entries = column.as_map().value(row);
+    let (keys, values) = (entries.column(0), entries.column(1));
+    for index in 0..entries.len() {
+        if is_null(values, index) {
+            return Err("a value of a map is null, which Protobuf lacks".to_owned());
         }
-        match put.shape {
-            Shape::Optional | Shape::Plain => field(put.number, &put.write, column, row, out)?,
-            Shape::Repeated => repeated(put, &column.as_list::<i64>().value(row), out)?,
-            Shape::Map(key) => {
-                let entries = column.as_map().value(row);
-                let (keys, values) = (entries.column(0), entries.column(1));
-                for index in 0..entries.len() {
-                    if values.is_null(index) {
-                        return Err("a value of a map is null, which Protobuf lacks".to_owned());
-                    }
-                    let mut pair = Vec::new();
-                    field(1, &Write::Scalar(key), keys, index, &mut pair)?;
-                    field(2, &put.write, values, index, &mut pair)?;
-                    put_bytes(out, put.number, &pair);
-                }
-            }
-        }
+        let mut pair = Vec::new();
+        field(1, &Write::Scalar(key), keys, index, &mut pair)?;
+        field(2, &put.write, values, index, &mut pair)?;
+        put_bytes(out, put.number, &pair);
     }
     Ok(())
 }
 
 /// Writes the items of a list. Numbers are packed into one value.
 fn repeated(put: &Put, items: &ArrayRef, out: &mut Vec<u8>) -> Written {
-    if items.null_count() > 0 {
+    if items.logical_null_count() > 0 {
         return Err("an item of a list is null, which Protobuf lacks".to_owned());
     }
-    if items.is_empty() || wire_type(&put.write) == BYTES {
+    if items.is_empty() || matches!(wire_type(&put.write), BYTES | GROUP) {
         return (0..items.len()).try_for_each(|index| field(put.number, &put.write, items, index, out));
     }
     let mut packed = Vec::new();
@@ -412,20 +301,29 @@ fn repeated(put: &Put, items: &ArrayRef, out: &mut Vec<u8>) -> Written {
 }
 
 const BYTES: u64 = 2;
+/// The beginning of a group; the next number is its end.
+const GROUP: u64 = 3;
 
 /// Returns the number that says how a value is encoded.
 fn wire_type(write: &Write) -> u64 {
     match write {
         Write::Scalar(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
         Write::Scalar(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
-        Write::Scalar(Scalar::String | Scalar::Bytes) | Write::Time | Write::Wrapper(_) | Write::Message(_) => BYTES,
+        Write::Scalar(Scalar::String | Scalar::Bytes) | Write::Time(..) | Write::Wrapper(_) | Write::Message(_) => {
+            BYTES
+        }
+        Write::Group(_) => GROUP,
         Write::Scalar(_) | Write::Enum(_) => 0,
     }
 }
 
 fn field(number: u32, write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
     put_varint(out, u64::from(number) << 3 | wire_type(write));
-    value(write, column, row, out)
+    value(write, column, row, out)?;
+    if let Write::Group(_) = write {
+        put_varint(out, u64::from(number) << 3 | (GROUP + 1));
+    }
+    Ok(())
 }
 
 /// Writes a cell that is not null, from a column that was cast to the type of its recipe.
@@ -435,9 +333,9 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
         out.extend_from_slice(bytes);
     };
     match write {
-        Write::Scalar(Scalar::String) => run(column.as_string::<i64>().value(row).as_bytes()),
-        Write::Scalar(Scalar::Bytes) => run(column.as_binary::<i64>().value(row)),
-        Write::Scalar(scalar) => number(*scalar, column, row, out),
+        Write::Scalar(Scalar::String | Scalar::Bytes) => run(bytes(column, row)),
+        Write::Scalar(scalar) => number(*scalar, column, row, out)?,
+        Write::Group(puts) => message(puts, column.as_struct().columns(), row, out)?,
         Write::Enum(constants) => {
             let text = column.as_string::<i64>().value(row);
             let known = constants.iter().find(|(name, _)| name == text);
@@ -447,8 +345,11 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
             })?;
             put_varint(out, i64::from(*number) as u64);
         }
-        Write::Time => {
-            let (seconds, nanos) = time(column, row);
+        Write::Time(is_moment, unit) => {
+            // The nanoseconds of a timestamp before 1970 go forward, and those of a negative duration backward.
+            let (all, second) = (integer(column, row)? * nanos(1, *unit), 1_000_000_000);
+            let seconds = if *is_moment { all.div_euclid(second) } else { all / second };
+            let nanos = all - seconds * second;
             let mut inner = Vec::new();
             put_number(&mut inner, 1, seconds as u64);
             put_number(&mut inner, 2, nanos as u64);
@@ -468,42 +369,23 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
     Ok(())
 }
 
-fn number(scalar: Scalar, column: &ArrayRef, row: usize, out: &mut Vec<u8>) {
-    let int32 = || column.as_primitive::<Int32Type>().value(row);
-    let int64 = || column.as_primitive::<Int64Type>().value(row);
-    let uint32 = || column.as_primitive::<UInt32Type>().value(row);
-    let uint64 = || column.as_primitive::<UInt64Type>().value(row);
+fn number(scalar: Scalar, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
+    let (own, name) = (|| integer(column, row), scalar.word());
     match scalar {
         Scalar::Bool => out.push(u8::from(column.as_boolean().value(row))),
-        Scalar::Int32 => put_varint(out, i64::from(int32()) as u64),
-        Scalar::Sint32 => put_varint(out, zigzag(int32().into())),
-        Scalar::Sfixed32 => out.extend(int32().to_le_bytes()),
-        Scalar::Int64 => put_varint(out, int64() as u64),
-        Scalar::Sint64 => put_varint(out, zigzag(int64())),
-        Scalar::Sfixed64 => out.extend(int64().to_le_bytes()),
-        Scalar::Uint32 => put_varint(out, uint32().into()),
-        Scalar::Fixed32 => out.extend(uint32().to_le_bytes()),
-        Scalar::Uint64 => put_varint(out, uint64()),
-        Scalar::Fixed64 => out.extend(uint64().to_le_bytes()),
-        Scalar::Float => out.extend(column.as_primitive::<Float32Type>().value(row).to_le_bytes()),
-        Scalar::Double => out.extend(column.as_primitive::<Float64Type>().value(row).to_le_bytes()),
+        Scalar::Int32 => put_varint(out, i64::from(within::<i32>(own()?, name)?) as u64),
+        Scalar::Sint32 => put_varint(out, zigzag(within::<i32>(own()?, name)?.into())),
+        Scalar::Sfixed32 => out.extend(within::<i32>(own()?, name)?.to_le_bytes()),
+        Scalar::Int64 => put_varint(out, within::<i64>(own()?, name)? as u64),
+        Scalar::Sint64 => put_varint(out, zigzag(within(own()?, name)?)),
+        Scalar::Sfixed64 => out.extend(within::<i64>(own()?, name)?.to_le_bytes()),
+        Scalar::Uint32 => put_varint(out, within::<u32>(own()?, name)?.into()),
+        Scalar::Fixed32 => out.extend(within::<u32>(own()?, name)?.to_le_bytes()),
+        Scalar::Uint64 => put_varint(out, within(own()?, name)?),
+        Scalar::Fixed64 => out.extend(within::<u64>(own()?, name)?.to_le_bytes()),
+        Scalar::Float => out.extend(float(column, row)?.to_le_bytes()),
+        Scalar::Double => out.extend(double(column, row)?.to_le_bytes()),
         Scalar::String | Scalar::Bytes => {}
     }
-}
-
-/// Returns the seconds and nanoseconds of a time. Those of a timestamp before 1970 go forward, and those of a negative
-/// duration backward.
-fn time(column: &ArrayRef, row: usize) -> (i64, i64) {
-    let moment = |number: i64, unit: i64| (number.div_euclid(unit), number.rem_euclid(unit) * (1_000_000_000 / unit));
-    let span = |number: i64, unit: i64| (number / unit, number % unit * (1_000_000_000 / unit));
-    match column.data_type() {
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            moment(column.as_primitive::<TimestampNanosecondType>().value(row), 1_000_000_000)
-        }
-        DataType::Timestamp(..) => moment(column.as_primitive::<TimestampMicrosecondType>().value(row), 1_000_000),
-        DataType::Duration(TimeUnit::Nanosecond) => {
-            span(column.as_primitive::<DurationNanosecondType>().value(row), 1_000_000_000)
-        }
-        _ => span(column.as_primitive::<DurationMicrosecondType>().value(row), 1_000_000),
-    }
+    Ok(())
 }

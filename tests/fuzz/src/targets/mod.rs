@@ -8,6 +8,7 @@ mod partition;
 mod record;
 mod request;
 mod response;
+mod schema;
 mod table;
 
 /// Checks one input.
@@ -23,7 +24,9 @@ pub const ALL: &[(&str, Target)] = &[
     ("record", record::run),
     ("request", request::run),
     ("response", response::run),
+    ("schema", schema::parse),
     ("table", table::run),
+    ("value", schema::decode),
 ];
 
 /// Returns the target with this name.

@@ -1,0 +1,190 @@
+//! Values in the columns of their own schema alone: one value for a message or the console, and the values of each schema
+//! for a table whose columns must not depend on other records.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray};
+use arrow_schema::{DataType, Fields, Schema, TimeUnit};
+use arrow_select::filter::filter;
+
+use super::budget::OVERFLOW;
+use super::catalog::{Form, ValueSchemas};
+use super::cells::Cells;
+use super::connect::Changes;
+use super::plan::{AsJson, NO_MESSAGE, Read};
+use super::types::{MAX_DIGITS, widened, wider, with_children};
+use super::{SchemaBuilder, avro, infer, new_cells, protobuf, texts};
+use crate::arrow::ScanError;
+use crate::arrow::schema::Inferred;
+use crate::registry::Parsed;
+use crate::registry::avro::Kind;
+use crate::registry::framing::{self, Framed, SchemaKey};
+
+/// Returns a value as JSON.
+///
+/// # Errors
+/// Why it cannot be read.
+pub fn json_text(schema: &Parsed, framed: Framed<'_>) -> Result<String, &'static str> {
+    let mut out = Vec::new();
+    match schema {
+        Parsed::Avro(schema) => match schema.get(schema.root()) {
+            root if root.kind == Kind::Bytes && root.logical().is_none() => {
+                texts::text(&texts::hex(framed.data), &mut out, 1)
+            }
+            _ => avro::Input::new(schema, framed.data).json(schema.root(), &mut out, 1)?,
+        },
+        Parsed::Protobuf(schema) => {
+            let (indexes, data) = framed.message()?;
+            let (name, _) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
+            protobuf::Input::new(schema, data).json(&name, data, &mut out, 0)?;
+        }
+        Parsed::Json(_) => out.extend_from_slice(framed.data),
+    }
+    String::from_utf8(out).map_err(|_| "it is not UTF-8")
+}
+
+/// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
+/// JSON.
+///
+/// # Errors
+/// Why it cannot be read.
+pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, String> {
+    let (indexes, data) = match schema {
+        Parsed::Protobuf(_) => framed.message()?,
+        Parsed::Avro(_) => (&[][..], framed.data),
+        Parsed::Json(_) => return Ok(None),
+    };
+    // The column of a key has the whole value.
+    let mut fields = infer::columns(schema, indexes, Form::Key).ok_or(NO_MESSAGE)?;
+    loop {
+        let (mut cells, mut overflows) = (new_cells(&fields), HashSet::new());
+        let read = Read::compile(schema, Form::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
+        match (read.decode(schema, data, &mut cells, 0), cells.pop()) {
+            (Err(OVERFLOW), Some(mut cells)) => cells.overflows(&mut vec![0], &mut overflows),
+            (read, cells) => {
+                return read
+                    .map_err(str::to_owned)
+                    .and(cells.map(Cells::finish).transpose().map_err(|it| it.to_string()));
+            }
+        }
+        fields = widened(&fields, &overflows, &|kind| match kind {
+            DataType::Decimal128(MAX_DIGITS, scale) => DataType::Decimal256(76, *scale),
+            kind => wider(kind),
+        });
+    }
+}
+
+/// The values of some rows of a record batch.
+#[derive(Debug)]
+pub(crate) enum Group<'a> {
+    /// Rows with the same columns.
+    Typed(Vec<u32>, Fields, Vec<ArrayRef>),
+    /// Objects in JSON with their rows, and the fields that their schema declares.
+    Json(Vec<(u32, Cow<'a, [u8]>)>, Fields),
+    /// A row that cannot be read, and the reason.
+    Bad(u32, String),
+}
+
+/// Returns the values of a record batch, each in the columns of its own schema. No column is nested deeper than `depth`, and
+/// times have no coarser unit than microseconds.
+///
+/// # Errors
+/// The registry does not answer.
+pub(crate) fn by_schema<'a>(
+    schemas: &Arc<ValueSchemas>,
+    (values, headers): (&'a BinaryArray, &'a ListArray),
+    depth: usize,
+) -> Result<Vec<Group<'a>>, ScanError> {
+    let (mut groups, mut nulls) = (Vec::new(), Vec::new());
+    let mut by_key: BTreeMap<SchemaKey, Vec<(u32, Framed<'a>)>> = BTreeMap::new();
+    let header = |row: u32| infer::header(headers, row as usize, Form::Value.header());
+    for (row, value) in (0..).zip(values) {
+        let Some(value) = value else {
+            nulls.push(row);
+            continue;
+        };
+        match framing::split(value, header(row)) {
+            Ok((key, framed)) => by_key.entry(key).or_default().push((row, framed)),
+            Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
+        }
+    }
+    groups.push(Group::Typed(nulls, Fields::empty(), Vec::new()));
+    for (key, rows) in by_key {
+        let schema = match schemas.get(&key) {
+            Ok(schema) => schema.parsed,
+            Err(error) if error.is_of_schema() => {
+                groups.extend(rows.iter().map(|(row, _)| Group::Bad(*row, error.to_string())));
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mut by_message: BTreeMap<&[u8], Vec<(u32, Framed<'a>)>> = BTreeMap::new();
+        for (row, framed) in rows {
+            match if let Parsed::Protobuf(_) = *schema { framed.message().map(|it| it.0) } else { Ok(&[][..]) } {
+                Ok(indexes) => by_message.entry(indexes).or_default().push((row, framed)),
+                Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
+            }
+        }
+        for (indexes, rows) in by_message {
+            let fields = infer::columns(&schema, indexes, Form::Value).unwrap_or_default();
+            let row = DataType::Struct(fields);
+            let row = if let Parsed::Json(_) = *schema { super::json::without_exact(&row) } else { row };
+            let DataType::Struct(fields) = for_table(&row, depth + 1, true) else { continue };
+            if let Some(how) = AsJson::of(&schema, Form::Value, indexes) {
+                let object = |(row, framed)| Some((row, how.object(&schema, framed, &mut Changes::default()).ok()??));
+                groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
+                continue;
+            }
+            let mut waiting = vec![(rows.into_iter().map(|(row, _)| row).collect::<Vec<u32>>(), fields)];
+            while let Some((mut rows, fields)) = waiting.pop() {
+                let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
+                let mut count = 0;
+                while count < rows.len() && builder.size() < PIECE {
+                    builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));
+                    count += 1;
+                }
+                if count < rows.len() {
+                    waiting.push((rows.split_off(count), fields.clone()));
+                }
+                let finished = builder.finish()?;
+                let (mut is_good, mut again) = (vec![true; rows.len()], Vec::new());
+                for bad in finished.bad {
+                    is_good[bad.row] = false;
+                    match bad.reason == OVERFLOW {
+                        true => again.push(rows[bad.row]),
+                        false => groups.push(Group::Bad(rows[bad.row], bad.reason)),
+                    }
+                }
+                match (&again[..], finished.overflows.len()) {
+                    ([], _) => {}
+                    // Only the columns that a value itself needs get wider.
+                    ([_], _) if rows.len() == 1 => waiting.push((again, widened(&fields, &finished.overflows, &wider))),
+                    (_, 1) => waiting.push((again, widened(&fields, &finished.overflows, &wider))),
+                    _ => waiting.extend(again.into_iter().map(|row| (vec![row], fields.clone()))),
+                }
+                let rows =
+                    rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
+                let is_good = BooleanArray::from(is_good);
+                let columns = finished.columns.iter().map(|column| filter(column, &is_good));
+                groups.push(Group::Typed(rows, fields, columns.collect::<Result<_, _>>()?));
+            }
+        }
+    }
+    Ok(groups)
+}
+
+/// How many bytes of cells are built at once.
+const PIECE: usize = 32 << 20;
+
+/// Returns a type that Iceberg and Parquet have too, within this many levels: the others become text.
+fn for_table(kind: &DataType, levels: usize, is_row: bool) -> DataType {
+    match kind {
+        DataType::Timestamp(TimeUnit::Millisecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
+        DataType::Struct(fields) if !is_row && fields.iter().all(|field| field.data_type().is_null()) => DataType::Utf8,
+        DataType::List(item) if item.data_type().is_null() => DataType::Utf8,
+        kind if kind.is_nested() && levels == 0 => DataType::Utf8,
+        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, false)),
+    }
+}

@@ -1,0 +1,96 @@
+//! Avro values as JSON: for types within themselves, for columns of text, and for the console.
+
+use super::Decoded;
+use super::avro::{CUT, DEEP, Input, MAX_DEPTH};
+use super::budget::STEP;
+use super::logical::Logical;
+use super::texts::{decimal, hex, number, text};
+use crate::registry::avro::{Kind, TypeId};
+use crate::registry::definition::guid;
+
+impl Input<'_, '_> {
+    /// Writes a value with a logical type as JSON: a decimal as a number, a date or a time as text.
+    fn logical_json(&mut self, id: TypeId, logical: Logical, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        match logical {
+            Logical::Decimal { scale, .. } => {
+                let bytes = match self.schema.kind(id) {
+                    Kind::Fixed(fixed) => self.bytes.slice(fixed.size).ok_or(CUT)?,
+                    _ => self.run()?,
+                };
+                let digits = decimal(bytes, scale)?;
+                self.budget.grow(digits.len())?;
+                out.extend_from_slice(digits.as_bytes());
+            }
+            Logical::Uuid => text(&guid(&self.bytes.take().ok_or(CUT)?), out, depth),
+            _ => text(&logical.shown(self.long()?)?, out, depth),
+        }
+        Ok(())
+    }
+
+    /// Writes a value as JSON. At the top, texts have no quotes.
+    pub(super) fn json(&mut self, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        if depth > MAX_DEPTH {
+            return Err(DEEP);
+        }
+        let schema = self.schema;
+        if let Some(logical) = Logical::of_avro(schema.get(id)) {
+            return self.logical_json(id, logical, out, depth);
+        }
+        match schema.kind(id) {
+            Kind::Null => out.extend_from_slice(b"null"),
+            Kind::Boolean => {
+                let text = if self.bytes.take::<1>().ok_or(CUT)? == [0] { "false" } else { "true" };
+                out.extend_from_slice(text.as_bytes());
+            }
+            Kind::Int | Kind::Long => out.extend_from_slice(self.long()?.to_string().as_bytes()),
+            Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
+            Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
+            Kind::String => text(std::str::from_utf8(self.run()?).map_err(|_| "a string is not UTF-8")?, out, depth),
+            Kind::Bytes => text(&hex(self.run()?), out, depth),
+            Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(CUT)?), out, depth),
+            Kind::Enum(of_symbols) => {
+                let index = self.index(of_symbols.symbols.len())?;
+                self.budget.grow(of_symbols.symbols[index].len())?;
+                text(&of_symbols.symbols[index], out, depth);
+            }
+            Kind::Union(branches) => {
+                let index = self.index(branches.len())?;
+                self.json(branches[index], out, depth)?;
+            }
+            Kind::Array(items) => {
+                out.push(b'[');
+                let mut lead: &[u8] = b"";
+                self.blocks(0, |input| {
+                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    input.json(*items, out, depth + 1)
+                })?;
+                out.push(b']');
+            }
+            Kind::Map(values) => {
+                out.push(b'{');
+                let mut lead: &[u8] = b"";
+                self.blocks(0, |input| {
+                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    text(std::str::from_utf8(input.run()?).map_err(|_| "a key is not UTF-8")?, out, 1);
+                    out.push(b':');
+                    input.json(*values, out, depth + 1)
+                })?;
+                out.push(b'}');
+            }
+            Kind::Record(record) => {
+                out.push(b'{');
+                for (index, field) in record.fields.iter().enumerate() {
+                    if index > 0 {
+                        out.push(b',');
+                    }
+                    self.budget.grow(field.name.len() + STEP)?;
+                    text(&field.name, out, 1);
+                    out.push(b':');
+                    self.json(field.schema, out, depth + 1)?;
+                }
+                out.push(b'}');
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,262 @@
+//! Compiles an Avro schema for columns: how each part of a value becomes a cell.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
+
+use arrow_buffer::i256;
+use arrow_schema::{DataType, Fields as Columns};
+
+use super::avro_types::{BRANCH, branch_names, branches};
+use super::cells::{Cells, Store};
+use super::logical::Logical;
+use super::types::{by_name, per_second};
+use super::{Decoded, MISFIT, VALUE};
+use crate::registry::avro::{AvroSchema, Kind, TypeId};
+
+/// How a value of a writer becomes a cell.
+#[derive(Debug)]
+pub(super) enum Read {
+    Null,
+    Boolean,
+    /// An int or a long.
+    Integer,
+    /// A time in another unit, or with a range that its column has.
+    Scaled {
+        times: i64,
+        by: i64,
+        range: RangeInclusive<i64>,
+    },
+    Float,
+    Double,
+    /// A string or bytes.
+    Bytes,
+    /// Bytes that are the whole value, which are written without their length.
+    Rest,
+    Fixed(usize),
+    /// With the number of bytes if it is fixed, what the number is multiplied by, and what it must stay below.
+    Decimal {
+        size: Option<usize>,
+        factor: i128,
+        limit: i256,
+    },
+    /// The key of each symbol in the column's dictionary.
+    Enum(Vec<i32>),
+    Array(Box<Read>),
+    Map(Box<Read>),
+    /// A union: how each branch becomes the same cell.
+    Union(Vec<Read>),
+    /// One field of a union's struct.
+    Branch(usize, Box<Read>),
+    Record(Fields),
+    /// Anything, as JSON from this depth on.
+    Json(TypeId, usize),
+}
+
+/// How the fields of a record become the cells of its columns.
+#[derive(Debug)]
+pub(super) struct Fields {
+    /// In the order of the writer: the column and how to read it, or the type to skip.
+    pub(super) written: Vec<Result<(usize, Read), TypeId>>,
+    /// The columns that the writer lacks.
+    pub(super) missing: Vec<usize>,
+}
+
+/// How a whole value becomes a row.
+#[derive(Debug)]
+pub(super) enum Whole {
+    One(Top),
+    Union(Vec<Top>),
+}
+
+/// How a value that is no union becomes a row.
+#[derive(Debug)]
+pub(super) enum Top {
+    Record(Fields),
+    Column(usize, Read),
+    Skip(TypeId),
+}
+
+/// The columns of a table or a struct.
+pub(super) struct Targets<'a> {
+    fields: &'a Columns,
+    by_name: HashMap<&'a str, usize>,
+}
+
+impl<'a> Targets<'a> {
+    pub(super) fn new(fields: &'a Columns) -> Targets<'a> {
+        Targets { fields, by_name: by_name(fields) }
+    }
+
+    /// Returns the column of a record's field: a column with a note in its metadata holds something else.
+    pub(super) fn field(&self, name: &str) -> Option<usize> {
+        self.by_name.get(name).copied().filter(|index| self.fields[*index].metadata().is_empty())
+    }
+
+    /// Returns the columns that are not among `used`.
+    pub(super) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
+        let used: HashSet<usize> = used.collect();
+        (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
+    }
+
+    /// Returns the column of a union's branch.
+    fn branch(&self, kind: &Kind) -> Option<usize> {
+        let (short, full) = branch_names(kind);
+        let find = |name: &str, note: &str| {
+            let has_note = |index: &usize| self.fields[*index].metadata().get(BRANCH).is_some_and(|own| own == note);
+            self.by_name.get(name).copied().filter(has_note)
+        };
+        find(&full, &full).or_else(|| find(short, ""))
+    }
+}
+
+/// Checks that no two branches of a union have the same column.
+fn check_apart(mut columns: impl Iterator<Item = usize>) -> Decoded {
+    let mut seen = HashSet::new();
+    if columns.all(|index| seen.insert(index)) { Ok(()) } else { Err(MISFIT) }
+}
+
+/// Compiles a schema for the columns of a table. The fields without a column are added to `lacks`.
+pub(super) fn whole(
+    schema: &AvroSchema,
+    fields: &Columns,
+    cells: &mut [Cells],
+    lacks: &mut Vec<String>,
+) -> Decoded<Whole> {
+    let (targets, root) = (Targets::new(fields), schema.root());
+    let is_choice = branches(schema, root).count() > 1;
+    let mut top = |id: TypeId| {
+        let kind = schema.kind(id);
+        let column = match (targets.branch(kind), kind) {
+            (_, Kind::Null) => return Ok(Top::Skip(id)),
+            (None, Kind::Record(_)) if !is_choice => {
+                return record(schema, id, &targets, cells, lacks).map(Top::Record);
+            }
+            (None, _) if !is_choice => targets.field(VALUE),
+            (column, _) => column,
+        };
+        let Some(index) = column else {
+            lacks.push(if is_choice { branch_names(kind).0 } else { VALUE }.to_owned());
+            return Ok(Top::Skip(id));
+        };
+        Ok(Top::Column(index, compile(schema, id, &mut cells[index])?))
+    };
+    let Kind::Union(all) = schema.kind(root) else { return top(root).map(Whole::One) };
+    let tops = all.iter().map(|id| top(*id)).collect::<Decoded<Vec<Top>>>()?;
+    check_apart(tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None }))?;
+    Ok(Whole::Union(tops))
+}
+
+/// Compiles the reading of a writer's type into a column.
+///
+/// # Errors
+/// The column cannot take its values.
+pub(super) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
+    let kind = cells.kind().clone();
+    let of_union = match &kind {
+        DataType::Struct(fields) if fields.first().is_some_and(|it| it.metadata().contains_key(BRANCH)) => {
+            Some(Targets::new(fields))
+        }
+        _ => None,
+    };
+    let is_choice = branches(schema, id).count() > 1;
+    let mut one = |id: TypeId| match (schema.kind(id), &of_union, &mut cells.store) {
+        (Kind::Null, ..) => Ok(Read::Null),
+        (kind, Some(targets), Store::Struct(columns)) => {
+            let index = targets.branch(kind).ok_or("a branch of a union has no column")?;
+            Ok(Read::Branch(index, Box::new(compile(schema, id, &mut columns[index])?)))
+        }
+        // With quotes, so that the text "1" differs from the number.
+        (_, _, Store::Text(_)) if is_choice => Ok(Read::Json(id, 1)),
+        _ if is_choice => Err(MISFIT),
+        _ => single(schema, id, cells),
+    };
+    let Kind::Union(all) = schema.kind(id) else { return one(id) };
+    let reads = all.iter().map(|id| one(*id)).collect::<Decoded<Vec<Read>>>()?;
+    check_apart(reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None }))?;
+    Ok(Read::Union(reads))
+}
+
+/// Compiles a type that is neither null nor a union. Without a logical type it has the unit or scale of its column.
+fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
+    let (known, kind) = (schema.get(id), cells.kind().clone());
+    let logical = Logical::of_avro(known);
+    let is_integer = matches!(known.kind, Kind::Int | Kind::Long);
+    let scaled = |own, unit, range| {
+        let (own, unit) = (per_second(own), per_second(unit));
+        Ok(Read::Scaled { times: (unit / own).max(1), by: (own / unit).max(1), range })
+    };
+    let day = |unit| 0..=86_400 * per_second(unit) - 1;
+    match (logical, &kind) {
+        (Some(Logical::Date), DataType::Date32) => return Ok(Read::Integer),
+        (Some(Logical::Timestamp(own, is_utc)), DataType::Timestamp(unit, zone)) if is_utc == zone.is_some() => {
+            return if own == *unit { Ok(Read::Integer) } else { scaled(own, *unit, i64::MIN..=i64::MAX) };
+        }
+        (Some(Logical::Time(own)), DataType::Time32(unit) | DataType::Time64(unit)) => {
+            return scaled(own, *unit, day(*unit));
+        }
+        (None, DataType::Time32(unit) | DataType::Time64(unit)) if is_integer => {
+            return scaled(*unit, *unit, day(*unit));
+        }
+        (
+            None | Some(Logical::Decimal { .. }),
+            DataType::Decimal128(digits, scale) | DataType::Decimal256(digits, scale),
+        ) => {
+            let size = match &known.kind {
+                Kind::Fixed(fixed) => Some(fixed.size),
+                Kind::Bytes => None,
+                _ => return Err(MISFIT),
+            };
+            let own = if let Some(Logical::Decimal { scale, .. }) = logical { scale } else { i64::from(*scale) };
+            let growth = u32::try_from(i64::from(*scale).saturating_sub(own)).ok();
+            let factor = growth.and_then(|growth| 10i128.checked_pow(growth));
+            let factor = factor.ok_or("its decimals have more digits after the point than the column")?;
+            return Ok(Read::Decimal { size, factor, limit: i256::from_i128(10).wrapping_pow((*digits).into()) });
+        }
+        (Some(_), _) => return if matches!(cells.store, Store::Text(_)) { Ok(Read::Json(id, 0)) } else { Err(MISFIT) },
+        (None, _) => {}
+    }
+    Ok(match (&known.kind, &mut cells.store) {
+        (Kind::Boolean, Store::Bool(_)) => Read::Boolean,
+        (Kind::Int, Store::I32(_)) | (Kind::Int | Kind::Long, Store::I64(_) | Store::F64(_)) => Read::Integer,
+        (Kind::Float, Store::F32(_) | Store::F64(_)) => Read::Float,
+        (Kind::Double, Store::F64(_)) => Read::Double,
+        (Kind::Bytes, Store::Binary(_)) if id == schema.root() => Read::Rest,
+        (Kind::Bytes, _) if id == schema.root() => return Err(MISFIT),
+        (Kind::String, Store::Text(_)) | (Kind::String | Kind::Bytes, Store::Binary(_)) => Read::Bytes,
+        (Kind::Fixed(fixed), Store::Binary(_)) => Read::Fixed(fixed.size),
+        (Kind::Fixed(fixed), Store::Fixed(width, _)) if fixed.size == *width => Read::Fixed(fixed.size),
+        (Kind::Enum(of_symbols), Store::Symbols(_, symbols)) => {
+            Read::Enum(of_symbols.symbols.iter().map(|symbol| symbols.key(symbol)).collect())
+        }
+        (Kind::Array(items), Store::List(_, column)) => Read::Array(Box::new(compile(schema, *items, column)?)),
+        (Kind::Map(values), Store::Map(_, _, column)) => Read::Map(Box::new(compile(schema, *values, column)?)),
+        (Kind::Record(_), Store::Struct(columns)) => {
+            let DataType::Struct(fields) = &kind else { return Err(MISFIT) };
+            Read::Record(record(schema, id, &Targets::new(fields), columns, &mut cells.lacks)?)
+        }
+        (_, Store::Text(_)) => Read::Json(id, 0),
+        _ => return Err(MISFIT),
+    })
+}
+
+/// Compiles the fields of a record. Those without a column are added to `lacks`.
+pub(super) fn record(
+    schema: &AvroSchema,
+    id: TypeId,
+    targets: &Targets<'_>,
+    columns: &mut [Cells],
+    lacks: &mut Vec<String>,
+) -> Decoded<Fields> {
+    let Kind::Record(record) = schema.kind(id) else { return Err("its schema is no record") };
+    let mut written = Vec::with_capacity(record.fields.len());
+    for field in &record.fields {
+        written.push(match targets.field(&field.name) {
+            Some(index) => Ok((index, compile(schema, field.schema, &mut columns[index])?)),
+            None => {
+                lacks.push(field.name.clone());
+                Err(field.schema)
+            }
+        });
+    }
+    Ok(Fields { missing: targets.others(written.iter().flatten().map(|(index, _)| *index)), written })
+}

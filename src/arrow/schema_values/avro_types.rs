@@ -1,0 +1,161 @@
+//! The columns for Avro schemas.
+//!
+//! | Avro | column |
+//! |---|---|
+//! | int, long, float, double, boolean | int32, int64, float32, float64, boolean |
+//! | string, bytes, fixed | text, bytes, bytes of a fixed size |
+//! | enum | dictionary of texts |
+//! | uuid | text |
+//! | date, time-millis, time-micros, also as Debezium names them | date32, time32, time64 |
+//! | timestamp-millis, -micros, -nanos | timestamp in UTC; local-timestamp-...: without a zone |
+//! | decimal | decimal128 of at most 38 digits |
+//! | array, map, record | list, map, struct |
+//! | a union of null and another type | that type, with nulls |
+//! | any other union | a struct with a field for each type, of which one is not null |
+//! | a record within itself | text: JSON |
+//!
+//! All versions are looked at together: if one has a union where another has a single type, the values of that type are
+//! in its field of the union's struct.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow_schema::{DataType, Fields};
+
+use super::VALUE;
+use super::logical::Logical;
+use super::types::{Around, field, joined, joined_fields, list, map, marked, names};
+use crate::registry::avro::{AvroSchema, Kind, TypeId};
+
+/// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
+/// has that name, and otherwise empty.
+pub(super) const BRANCH: &str = "avro.branch";
+/// The largest fixed type whose column has a fixed size, which nulls take too.
+const MOST_FIXED: usize = 1024;
+
+/// A type of a schema.
+type Of<'a> = (&'a AvroSchema, TypeId);
+type Records = Around<(usize, TypeId)>;
+
+/// Returns the type of a column for whole values of these schemas.
+pub(super) fn column_type(schemas: &[&AvroSchema]) -> DataType {
+    let roots: Vec<Of<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
+    kind_of(&roots, &mut Around::new())
+}
+
+/// Returns the columns for the fields of these schemas' values.
+pub(super) fn columns(schemas: &[&AvroSchema]) -> Fields {
+    let spread = |schemas: &[&AvroSchema]| match column_type(schemas) {
+        _ if schemas.is_empty() => Fields::empty(),
+        DataType::Struct(fields) => fields,
+        kind => vec![field(VALUE, kind)].into(),
+    };
+    if schemas.iter().any(|schema| branches(schema, schema.root()).count() > 1) {
+        return spread(schemas);
+    }
+    let is_record = |it: &&AvroSchema| branches(it, it.root()).any(|id| matches!(it.kind(id), Kind::Record(_)));
+    let (records, others): (Vec<&AvroSchema>, Vec<&AvroSchema>) = schemas.iter().copied().partition(is_record);
+    joined_fields(&spread(&records), &spread(&others))
+}
+
+/// Returns the branches of a union beside null; any other type is its own only branch.
+pub(super) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = TypeId> {
+    let (branches, own) = match schema.kind(id) {
+        Kind::Union(branches) => (branches.as_slice(), None),
+        _ => (&[][..], Some(id)),
+    };
+    branches.iter().copied().chain(own).filter(|branch| !matches!(schema.kind(*branch), Kind::Null))
+}
+
+/// Returns the short and the full name of a branch.
+pub(super) fn branch_names(kind: &Kind) -> (&str, String) {
+    kind.named().map_or_else(|| (kind.word(), kind.word().to_owned()), |it| (&it.name.name, it.name.to_string()))
+}
+
+/// Returns the types for each name, in the order in which the names first occur.
+fn grouped<'a>(named: impl Iterator<Item = (String, Of<'a>)>) -> Vec<(String, Vec<Of<'a>>)> {
+    let (mut groups, mut indexes) = (Vec::<(String, Vec<Of<'a>>)>::new(), HashMap::new());
+    for (name, of) in named {
+        let index = *indexes.entry(name.clone()).or_insert(groups.len());
+        if index == groups.len() {
+            groups.push((name, Vec::new()));
+        }
+        groups[index].1.push(of);
+    }
+    groups
+}
+
+fn kind_of(types: &[Of<'_>], around: &mut Records) -> DataType {
+    let all = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
+    if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
+        return without_union(&all.collect::<Vec<_>>(), around);
+    }
+    // Types of one union that differ only in their namespaces have their full names.
+    let mut ambiguous = HashSet::new();
+    for (schema, id) in types {
+        let mut seen = HashSet::new();
+        let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).0);
+        ambiguous.extend(names.filter(|name| !seen.insert(*name)));
+    }
+    let groups = grouped(all.map(|of| {
+        let (short, full) = branch_names(of.0.kind(of.1));
+        (if ambiguous.contains(short) { full } else { short.to_owned() }, of)
+    }));
+    // The first type may be a record, which has a key of its own within the union.
+    let (address, id) = key(types[0]);
+    around.column((address + 1, id), groups.len(), |around| {
+        let fields = groups.iter().map(|(name, types)| {
+            let is_full = ambiguous.contains(branch_names(types[0].0.kind(types[0].1)).0);
+            marked(name, without_union(types, around), BRANCH, if is_full { name } else { "" })
+        });
+        DataType::Struct(fields.collect())
+    })
+}
+
+fn key((schema, id): Of<'_>) -> (usize, TypeId) {
+    (std::ptr::from_ref(schema) as usize, id)
+}
+
+fn without_union(types: &[Of<'_>], around: &mut Records) -> DataType {
+    let (mut items, mut values, mut records, mut kinds) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for (schema, id) in types.iter().copied() {
+        let known = schema.get(id);
+        match (Logical::of_avro(known), &known.kind) {
+            (Some(logical), _) => kinds.push(logical.column()),
+            (_, Kind::Array(inner)) => items.push((schema, *inner)),
+            (_, Kind::Map(inner)) => values.push((schema, *inner)),
+            (_, Kind::Record(record)) => records.push((schema, id, record)),
+            (_, kind) => kinds.push(plain(kind)),
+        }
+    }
+    if !items.is_empty() {
+        kinds.push(around.inside(1, |around| list(kind_of(&items, around))));
+    }
+    if !values.is_empty() {
+        kinds.push(around.inside(2, |around| map(DataType::Utf8, kind_of(&values, around))));
+    }
+    if let Some((schema, id, _)) = records.first() {
+        let count = records.iter().map(|(_, _, record)| record.fields.len()).max().unwrap_or(0);
+        kinds.push(around.column(key((schema, *id)), count, |around| {
+            let fields = records.iter().flat_map(|(schema, _, record)| {
+                record.fields.iter().map(|field| (field.name.clone(), (*schema, field.schema)))
+            });
+            DataType::Struct(grouped(fields).iter().map(|(name, types)| field(name, kind_of(types, around))).collect())
+        }));
+    }
+    kinds.into_iter().reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Null)
+}
+
+fn plain(kind: &Kind) -> DataType {
+    match kind {
+        Kind::Boolean => DataType::Boolean,
+        Kind::Int => DataType::Int32,
+        Kind::Long => DataType::Int64,
+        Kind::Float => DataType::Float32,
+        Kind::Double => DataType::Float64,
+        Kind::String => DataType::Utf8,
+        Kind::Fixed(fixed) if (1..=MOST_FIXED).contains(&fixed.size) => DataType::FixedSizeBinary(fixed.size as i32),
+        Kind::Bytes | Kind::Fixed(_) => DataType::Binary,
+        Kind::Enum(_) => names(),
+        _ => DataType::Null,
+    }
+}

@@ -1,0 +1,254 @@
+//! Changes of Debezium in JSON, as Kafka Connect's converters write them, become flat objects for the decoder of JSON.
+//!
+//! A schema, beside the payload or in a registry, says which numbers are dates and times, and which texts are decimals or
+//! bytes in base64. These values are written as the decoder reads them. All others are copied as they are.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Fields};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use super::Decoded;
+use super::debezium::{NO_CHANGE, OPERATION};
+use super::logical::Logical;
+use super::texts::{decimal, hex, text};
+use super::types::{MAX_DIGITS, field, list};
+use crate::arrow::json::raw::{self, Member};
+use crate::registry::json::{JsonSchema, Node};
+
+/// The parts of a change that have its content if there is no row: MongoDB's updates, and messages of PostgreSQL's log.
+pub(super) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
+/// How deep types are followed into each other, and how many of them.
+const MAX_DEPTH: usize = 50;
+const MOST_TYPES: usize = 100_000;
+
+/// A type of Kafka Connect.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Connect {
+    /// The values show their type.
+    #[default]
+    Unknown,
+    Plain(DataType),
+    Logical(Logical),
+    Struct(Vec<(String, Connect)>),
+    List(Box<Connect>),
+}
+
+impl Connect {
+    /// Returns the type of the rows in a schema of `JsonConverter`.
+    fn of_envelope(schema: &[u8]) -> Decoded<Connect> {
+        let schema: Value = serde_json::from_slice(schema).map_err(|_| "its schema is no JSON")?;
+        Ok(Connect::of(&schema, 0).row())
+    }
+
+    fn of(schema: &Value, depth: usize) -> Connect {
+        let inner = |schema| Connect::of(schema, depth + 1);
+        let named = |field| Some((Value::as_str(Value::get(field, "field")?)?.to_owned(), inner(field)));
+        match schema["type"].as_str().unwrap_or_default() {
+            _ if depth > MAX_DEPTH => Connect::Unknown,
+            "struct" => Connect::Struct(schema["fields"].as_array().into_iter().flatten().filter_map(named).collect()),
+            "array" => Connect::List(Box::new(inner(&schema["items"]))),
+            kind => Connect::single(kind, &schema["name"], &schema["parameters"]),
+        }
+    }
+
+    /// Returns the type of the rows in a schema of `JsonSchemaConverter`.
+    pub(super) fn of_json_schema(schema: &JsonSchema) -> Connect {
+        Connect::of_node(schema, schema.root(), 0, &mut { MOST_TYPES }).row()
+    }
+
+    fn of_node(schema: &JsonSchema, node: Node<'_>, depth: usize, left: &mut usize) -> Connect {
+        *left = left.saturating_sub(1);
+        if depth > MAX_DEPTH || *left == 0 {
+            return Connect::Unknown;
+        }
+        let own = node.value;
+        let mut inner = |node| Connect::of_node(schema, node, depth + 1, left);
+        if let Some(target) = own["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)) {
+            return inner(target);
+        }
+        if let Some(choices) = own["oneOf"].as_array().or(own["anyOf"].as_array()) {
+            let mut others = choices.iter().filter(|choice| choice["type"] != "null");
+            let only = others.next().filter(|_| others.next().is_none());
+            return only.map_or(Connect::Unknown, |value| inner(Node { value, ..node }));
+        }
+        if let Some(properties) = own["properties"].as_object() {
+            let fields = properties.iter().map(|(name, value)| (name.clone(), inner(Node { value, ..node })));
+            return Connect::Struct(fields.collect());
+        }
+        match own["connect.type"].as_str().or(own["type"].as_str()).unwrap_or_default() {
+            "array" => Connect::List(Box::new(inner(Node { value: &own["items"], ..node }))),
+            kind => Connect::single(kind, &own["title"], &own["connect.parameters"]),
+        }
+    }
+
+    fn single(kind: &str, name: &Value, parameters: &Value) -> Connect {
+        let name = name.as_str().unwrap_or_default();
+        let number = |key: &str| parameters[key].as_i64().or_else(|| parameters[key].as_str()?.parse().ok());
+        if let ("org.apache.kafka.connect.data.Decimal", Some(scale)) = (name, number("scale")) {
+            let precision = number("connect.decimal.precision").unwrap_or(MAX_DIGITS.into());
+            return Connect::Logical(Logical::Decimal { precision, scale });
+        }
+        match (Logical::of_connect(name), kind) {
+            (Some(logical), _) => Connect::Logical(logical),
+            (_, "int8" | "int16" | "int32" | "int64" | "integer") => Connect::Plain(DataType::Int64),
+            (_, "float" | "double" | "float32" | "float64" | "number") => Connect::Plain(DataType::Float64),
+            (_, "boolean") => Connect::Plain(DataType::Boolean),
+            (_, "string") => Connect::Plain(DataType::Utf8),
+            (_, "bytes") => Connect::Plain(DataType::Binary),
+            _ => Connect::Unknown,
+        }
+    }
+
+    /// Returns the type of the rows in the type of a change.
+    fn row(self) -> Connect {
+        let rows = ["after", "before"].into_iter().map(|name| self.field(name, 0));
+        rows.into_iter().find(|row| matches!(row, Connect::Struct(_))).cloned().unwrap_or_default()
+    }
+
+    /// Returns the type of a field, which is probably at `guess`.
+    fn field(&self, name: &str, guess: usize) -> &Connect {
+        let Connect::Struct(fields) = self else { return &Connect::Unknown };
+        let found = fields.get(guess).into_iter().chain(fields).find(|(own, _)| own == name);
+        found.map_or(&Connect::Unknown, |(_, kind)| kind)
+    }
+
+    /// Returns the columns of the fields whose types are known.
+    pub(super) fn columns(&self) -> Fields {
+        let Connect::Struct(fields) = self else { return Fields::empty() };
+        let mut names = std::collections::HashSet::new();
+        let fields = fields.iter().filter(|(name, _)| names.insert(name));
+        fields.filter_map(|(name, kind)| Some(field(name, kind.column()?))).collect()
+    }
+
+    fn column(&self) -> Option<DataType> {
+        match self {
+            Connect::Unknown => None,
+            Connect::Plain(kind) => Some(kind.clone()),
+            Connect::Logical(logical) => Some(logical.column()),
+            Connect::Struct(_) => Some(self.columns()).filter(|fields| !fields.is_empty()).map(DataType::Struct),
+            Connect::List(item) => item.column().map(list),
+        }
+    }
+
+    /// Writes a value of this type.
+    fn write(&self, value: &[u8], out: &mut Vec<u8>) -> Decoded {
+        let bytes = || STANDARD.decode(&*raw::string(value).unwrap_or_default()).map_err(|_| "bytes are not base64");
+        match (self, value.first()) {
+            (Connect::Struct(_), Some(b'{')) => {
+                out.push(b'{');
+                for (index, (name, value)) in raw::members(value).ok_or(NO_JSON)?.iter().enumerate() {
+                    raw::put_name(out, name);
+                    self.field(name, index).write(value, out)?;
+                }
+                out.push(b'}');
+            }
+            (Connect::List(item), Some(b'[')) => {
+                out.push(b'[');
+                for (index, value) in raw::items(value).ok_or(NO_JSON)?.into_iter().enumerate() {
+                    out.extend((index > 0).then_some(b','));
+                    item.write(value, out)?;
+                }
+                out.push(b']');
+            }
+            (Connect::Plain(DataType::Binary), Some(b'"')) => text(&hex(&bytes()?), out, 1),
+            (Connect::Plain(DataType::Float64), _)
+                if matches!(value, b"\"NaN\"" | b"\"Infinity\"" | b"\"-Infinity\"") =>
+            {
+                out.extend_from_slice(&value[1..value.len() - 1]);
+            }
+            (Connect::Logical(Logical::Decimal { scale, .. }), Some(b'"')) => {
+                out.extend_from_slice(decimal(&bytes()?, *scale)?.as_bytes());
+            }
+            (Connect::Logical(logical @ (Logical::Date | Logical::Time(_) | Logical::Timestamp(..))), _) => {
+                match integer(value) {
+                    Some(number) => text(&logical.shown(number)?, out, 1),
+                    None => out.extend_from_slice(value),
+                }
+            }
+            _ => out.extend_from_slice(value),
+        }
+        Ok(())
+    }
+}
+
+const NO_JSON: &str = "it is no JSON";
+
+fn integer(value: &[u8]) -> Option<i64> {
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+/// Flattens changes.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// The names of the columns for the operation and the time, if they are wanted.
+    own: [Option<String>; 2],
+    /// The last schema beside a payload, and the type of its rows.
+    schema: Vec<u8>,
+    pub(super) row: Arc<Connect>,
+}
+
+impl Changes {
+    pub(super) fn new(own: [Option<String>; 2]) -> Changes {
+        Changes { own, ..Changes::default() }
+    }
+
+    /// Returns a change as one object: the row with the additional columns; `None` for a tombstone. `row` is the type of
+    /// the rows if a registry has it.
+    ///
+    /// # Errors
+    /// It is something else than a change.
+    pub(super) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
+        let json = crate::arrow::json::data(json).trim_ascii();
+        if json == b"null" {
+            return Ok(None);
+        }
+        let mut change = raw::members(json).ok_or("it is no JSON object")?;
+        let mut row = row.unwrap_or(&Connect::Unknown);
+        if raw::get(&change, OPERATION).is_none() && change.iter().any(|(name, _)| name == "payload") {
+            if let Some(schema) = raw::get(&change, "schema") {
+                if schema != self.schema {
+                    (self.row, self.schema) = (Arc::new(Connect::of_envelope(schema)?), schema.to_vec());
+                }
+                row = &self.row;
+            }
+            let Some(payload) = raw::get(&change, "payload") else { return Ok(None) };
+            change = raw::members(payload).ok_or(NO_CHANGE)?;
+        }
+        let operation = raw::get(&change, OPERATION).filter(|it| it.starts_with(b"\"")).ok_or(NO_CHANGE)?;
+        let content = raw::get(&change, "after").or_else(|| raw::get(&change, "before")).unwrap_or(b"{}");
+        // MongoDB's documents are texts with JSON.
+        let document = raw::string(content);
+        let content = document.as_ref().map_or(content, |document| document.as_bytes());
+        let mut fields = raw::members(content).ok_or("its row is no JSON object")?;
+        if raw::get(&change, "after").is_none() {
+            let details = DETAILS.iter().filter_map(|name| Some((Cow::Borrowed(*name), raw::get(&change, name)?)));
+            let details: Vec<Member<'_>> = details.filter(|(name, _)| raw::get(&fields, name).is_none()).collect();
+            fields.extend(details);
+        }
+        let mut out = Vec::with_capacity(content.len() + 64);
+        out.push(b'{');
+        for (index, (name, value)) in fields.iter().enumerate() {
+            match self.own.iter().flatten().any(|own| own == name) {
+                // The columns were inferred from rows without this field, so it is one that is left out.
+                true => raw::put_name(&mut out, &format!("after.{name}")),
+                false => raw::put_name(&mut out, name),
+            }
+            row.field(name, index).write(value, &mut out)?;
+        }
+        if let Some(name) = &self.own[0] {
+            raw::put_name(&mut out, name);
+            out.extend_from_slice(operation);
+        }
+        let source = self.own[1].as_ref().and_then(|name| Some((name, raw::members(raw::get(&change, "source")?)?)));
+        if let Some((name, time)) = source.and_then(|(name, source)| Some((name, raw::get(&source, "ts_ms")?))) {
+            raw::put_name(&mut out, name);
+            out.extend_from_slice(time);
+        }
+        out.push(b'}');
+        Ok(Some(out))
+    }
+}

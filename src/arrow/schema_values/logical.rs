@@ -1,0 +1,103 @@
+//! What a number or bytes mean: Avro's logical types, and the same types as Kafka Connect and Debezium name them.
+
+use arrow_schema::{DataType, TimeUnit};
+
+use super::Decoded;
+use super::texts::{moment, nanos, time_of_day};
+use super::types::MAX_DIGITS;
+use crate::registry::avro::{Kind, Type};
+
+/// A logical type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Logical {
+    Date,
+    Time(TimeUnit),
+    /// With whether it is in UTC; otherwise it has no zone.
+    Timestamp(TimeUnit, bool),
+    Decimal {
+        precision: i64,
+        scale: i64,
+    },
+    /// 16 bytes.
+    Uuid,
+}
+
+impl Logical {
+    /// Returns the logical type of an Avro type. One that does not fit its type has no effect, as Avro specifies.
+    pub(super) fn of_avro(known: &Type) -> Option<Logical> {
+        use TimeUnit::{Microsecond, Millisecond, Nanosecond};
+        if known.properties.is_empty() {
+            return None;
+        }
+        let logical = match known.logical() {
+            Some("date") => Logical::Date,
+            Some("time-millis") => Logical::Time(Millisecond),
+            Some("time-micros") => Logical::Time(Microsecond),
+            Some("timestamp-millis") => Logical::Timestamp(Millisecond, true),
+            Some("timestamp-micros") => Logical::Timestamp(Microsecond, true),
+            Some("timestamp-nanos") => Logical::Timestamp(Nanosecond, true),
+            Some("local-timestamp-millis") => Logical::Timestamp(Millisecond, false),
+            Some("local-timestamp-micros") => Logical::Timestamp(Microsecond, false),
+            Some("local-timestamp-nanos") => Logical::Timestamp(Nanosecond, false),
+            Some("uuid") => Logical::Uuid,
+            Some("decimal") => {
+                Logical::Decimal { precision: known.number("precision")?, scale: known.number("scale").unwrap_or(0) }
+            }
+            _ => Logical::of_connect(known.properties.get("connect.name")?.as_str()?)?,
+        };
+        let fits = match (logical, &known.kind) {
+            (Logical::Date | Logical::Time(Millisecond), kind) => matches!(kind, Kind::Int),
+            (Logical::Time(_) | Logical::Timestamp(..), kind) => matches!(kind, Kind::Long),
+            (Logical::Uuid, Kind::Fixed(fixed)) => fixed.size == 16,
+            (Logical::Decimal { precision, scale }, Kind::Bytes | Kind::Fixed(_)) => {
+                precision > 0 && scale <= precision
+            }
+            _ => false,
+        };
+        fits.then_some(logical)
+    }
+
+    /// Returns the date or time with this name in Kafka Connect.
+    pub(super) fn of_connect(name: &str) -> Option<Logical> {
+        use TimeUnit::{Microsecond, Millisecond, Nanosecond};
+        Some(match name {
+            "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date" => Logical::Date,
+            "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time" => Logical::Time(Millisecond),
+            "io.debezium.time.MicroTime" => Logical::Time(Microsecond),
+            "io.debezium.time.NanoTime" => Logical::Time(Nanosecond),
+            "io.debezium.time.Timestamp" => Logical::Timestamp(Millisecond, false),
+            "io.debezium.time.MicroTimestamp" => Logical::Timestamp(Microsecond, false),
+            "io.debezium.time.NanoTimestamp" => Logical::Timestamp(Nanosecond, false),
+            "org.apache.kafka.connect.data.Timestamp" => Logical::Timestamp(Millisecond, true),
+            _ => return None,
+        })
+    }
+
+    /// Returns the type of its column. polars and DuckDB have no decimals of more than 38 digits.
+    pub(super) fn column(self) -> DataType {
+        match self {
+            Logical::Date => DataType::Date32,
+            Logical::Time(TimeUnit::Millisecond) => DataType::Time32(TimeUnit::Millisecond),
+            Logical::Time(unit) => DataType::Time64(unit),
+            Logical::Timestamp(unit, is_utc) => DataType::Timestamp(unit, is_utc.then(|| "UTC".into())),
+            Logical::Decimal { precision, scale } if scale.unsigned_abs() <= u64::from(MAX_DIGITS) => {
+                let digits = precision.saturating_sub(scale.min(0)).clamp(scale.max(1), MAX_DIGITS.into());
+                DataType::Decimal128(digits as u8, scale.max(0) as i8)
+            }
+            Logical::Decimal { .. } | Logical::Uuid => DataType::Utf8,
+        }
+    }
+
+    /// Returns a date or a time as text.
+    pub(super) fn shown(self, number: i64) -> Decoded<String> {
+        match self {
+            Logical::Date => {
+                let moment = moment(nanos(number, TimeUnit::Second) * 86_400)?;
+                Ok(moment.split('T').next().unwrap_or_default().to_owned())
+            }
+            Logical::Time(unit) => Ok(time_of_day(nanos(number, unit))),
+            Logical::Timestamp(unit, is_utc) => Ok(moment(nanos(number, unit))? + if is_utc { "Z" } else { "" }),
+            Logical::Decimal { .. } | Logical::Uuid => Ok(number.to_string()),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! How the values of one schema become the columns of a scan, in any language and any form.
+
+use std::borrow::Cow;
+
+use arrow_schema::Fields;
+
+use super::avro_plan::{self, Targets, Top, Whole};
+use super::catalog::Form;
+use super::cells::Cells;
+use super::connect::{Changes, Connect};
+use super::{Decoded, KEY, VALUE, avro, debezium, infer, json, json_text, protobuf, protobuf_plan};
+use crate::registry::Parsed;
+use crate::registry::framing::{self, Framed};
+use crate::registry::protobuf::wire::Value;
+
+pub(super) const NO_MESSAGE: &str = "its schema has no message at these indexes";
+
+/// A schema that is compiled for columns.
+pub(super) enum Read {
+    Avro(Whole),
+    Change(debezium::Plan),
+    Message(protobuf_plan::Plan),
+    /// The whole message in the first column.
+    SingleMessage(protobuf_plan::Read),
+    Json(AsJson),
+}
+
+/// How a value becomes an object for the decoder of JSON.
+pub(super) enum AsJson {
+    /// It is one.
+    Object,
+    /// The whole value is in the field with this name.
+    Alone(&'static str),
+    /// It is a change in JSON, with rows of this type.
+    Change(Connect),
+    /// It is a change in Avro or Protobuf whose rows are texts with JSON.
+    Documents,
+}
+
+impl AsJson {
+    /// Returns how the values of a schema become objects; `None` if they are read into cells.
+    pub(super) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
+        match (schema, form) {
+            (Parsed::Json(_), Form::Key) => Some(AsJson::Alone(KEY)),
+            (Parsed::Json(schema), Form::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
+            (Parsed::Json(schema), _) => {
+                Some(if json::is_single(schema) { AsJson::Alone(VALUE) } else { AsJson::Object })
+            }
+            (_, Form::Debezium) => {
+                let fields = infer::columns(schema, indexes, Form::Value)?;
+                let is_change = fields.find(debezium::OPERATION).is_some();
+                (is_change && debezium::row_columns(&fields).is_none()).then_some(AsJson::Documents)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the object of a value; `None` for a tombstone.
+    pub(super) fn object<'a>(
+        &self,
+        schema: &Parsed,
+        framed: Framed<'a>,
+        changes: &mut Changes,
+    ) -> Decoded<Option<Cow<'a, [u8]>>> {
+        let object = match self {
+            AsJson::Object => return Ok(Some(Cow::Borrowed(framed.data))),
+            AsJson::Alone(name) => Some([b"{\"", name.as_bytes(), b"\":", framed.data, b"}"].concat()),
+            AsJson::Change(row) => changes.flattened(framed.data, Some(row))?,
+            AsJson::Documents => changes.flattened(json_text(schema, framed)?.as_bytes(), None)?,
+        };
+        Ok(object.map(Cow::Owned))
+    }
+}
+
+impl Read {
+    /// Compiles a schema for these columns. The fields of the value that have none are added to `lacks`.
+    pub(super) fn compile(
+        schema: &Parsed,
+        form: Form,
+        indexes: &[u8],
+        columns: &Fields,
+        cells: &mut [Cells],
+        lacks: &mut Vec<String>,
+    ) -> Decoded<Read> {
+        if let Some(how) = AsJson::of(schema, form, indexes) {
+            return Ok(Read::Json(how));
+        }
+        let no_column = "there is no column for it";
+        match (schema, form) {
+            (Parsed::Avro(schema), Form::Debezium) => {
+                debezium::Plan::avro(schema, columns, cells, lacks).map(Read::Change)
+            }
+            (Parsed::Avro(schema), Form::Value) => avro_plan::whole(schema, columns, cells, lacks).map(Read::Avro),
+            (Parsed::Avro(schema), Form::Key) => {
+                let read = avro_plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
+                Ok(Read::Avro(Whole::One(Top::Column(0, read))))
+            }
+            (Parsed::Protobuf(schema), _) => {
+                let (name, message) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
+                match form {
+                    Form::Debezium => {
+                        debezium::Plan::protobuf(schema, &name, message, columns, cells, lacks).map(Read::Change)
+                    }
+                    Form::Value => {
+                        protobuf_plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
+                            .map(Read::Message)
+                    }
+                    Form::Key => protobuf_plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
+                        .map(Read::SingleMessage),
+                }
+            }
+            (Parsed::Json(_), _) => Ok(Read::Json(AsJson::Object)),
+        }
+    }
+
+    /// Reads a value into the next row of the columns. Returns by how many bytes it has grown them besides that row.
+    #[inline]
+    pub(super) fn decode(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+        match (schema, self) {
+            (Parsed::Avro(schema), Read::Avro(whole)) => {
+                let mut input = avro::Input::new(schema, data);
+                input.whole(whole, cells, row)?;
+                input.end()
+            }
+            (Parsed::Protobuf(schema), Read::Message(plan)) => {
+                let input = protobuf::Input::new(schema, data);
+                input.message(data, plan, cells, row, 0)?;
+                input.budget.end()
+            }
+            (Parsed::Protobuf(schema), Read::SingleMessage(read)) => {
+                let input = protobuf::Input::new(schema, data);
+                cells.iter_mut().try_for_each(|key| input.one(read, Value::Bytes(data), key, 0))?;
+                input.budget.end()
+            }
+            (schema, Read::Change(plan)) => plan.read(schema, data, cells, row),
+            _ => Err("its schema has another type than the others"),
+        }
+    }
+}

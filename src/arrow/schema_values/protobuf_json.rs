@@ -1,0 +1,184 @@
+//! Protobuf messages as JSON: for messages within themselves, for columns of text, and for the console.
+//!
+//! As in Protobuf's own JSON, a message has the fields that were sent.
+
+use std::collections::HashMap;
+
+use super::budget::STEP;
+use super::cells::{Cells, Store};
+use super::protobuf::{DEEP, Input, MAX_DEPTH, WRONG, entry_of, integer, next, time_of, unpack, zero};
+use super::texts::{fraction, hex, moment, number, text};
+use super::{Decoded, MISFIT};
+use crate::registry::protobuf::wire::{Reader, Value};
+use crate::registry::protobuf::{Field, FieldType, Found, Scalar};
+
+/// The values of a message by the numbers of their fields.
+type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
+
+fn sent(bytes: &[u8]) -> Decoded<Sent<'_>> {
+    let (mut sent, mut reader) = (Sent::new(), Reader::new(bytes));
+    while let Some((number, value)) = next(&mut reader)? {
+        sent.entry(number).or_default().push(value);
+    }
+    Ok(sent)
+}
+
+impl Input<'_> {
+    /// Writes a message that is a cell of text: a time as in Protobuf's JSON but without quotes, anything else as JSON.
+    pub(super) fn cell_json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
+        let nanos = || time_of(bytes).map(|(seconds, nanos)| i128::from(seconds) * 1_000_000_000 + i128::from(nanos));
+        let shown = match name {
+            "google.protobuf.Timestamp" => moment(nanos()?)? + "Z",
+            "google.protobuf.Duration" => {
+                let (sign, nanos) = nanos().map(|nanos| (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs()))?;
+                format!("{sign}{}.{}s", nanos / 1_000_000_000, fraction((nanos % 1_000_000_000) as u64))
+            }
+            _ => return self.json(name, bytes, out, depth),
+        };
+        text(&shown, out, 0);
+        Ok(())
+    }
+
+    /// Adds the list or map in a field of a message to a column of text.
+    #[cold]
+    pub(super) fn field_text(&self, name: &str, number: u32, bytes: &[u8], cells: &mut Cells, depth: usize) -> Decoded {
+        let (Some(Found::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
+            return Err(MISFIT);
+        };
+        self.budget.work(bytes.len() + message.fields.len())?;
+        let field =
+            self.schema.fields(name, message).find(|field| field.number.unsigned_abs() == number).ok_or(MISFIT)?;
+        self.field_json(field, name, &sent(bytes)?.remove(&number).unwrap_or_default(), &mut run.bytes, depth)?;
+        cells.done_run();
+        Ok(())
+    }
+
+    /// Writes a message as JSON, with the fields that were sent.
+    pub(super) fn json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
+        if depth > MAX_DEPTH {
+            return Err(DEEP);
+        }
+        let Some(Found::Message(message)) = self.schema.get(name) else { return Err(MISFIT) };
+        let merged = self.merged(name, message, bytes)?;
+        let sent = sent(&merged)?;
+        let of = |field: &Field| sent.get(&field.number.unsigned_abs());
+        // These messages are JSON values themselves.
+        match (name, message.fields.first()) {
+            ("google.protobuf.Struct" | "google.protobuf.ListValue", Some(only)) => {
+                return self.field_json(only, name, of(only).map_or(&[], Vec::as_slice), out, depth);
+            }
+            ("google.protobuf.Value", _) => {
+                // The field with number 1 is null.
+                match message.fields.iter().filter(|field| field.number != 1).find_map(|it| Some((it, of(it)?))) {
+                    Some((field, values)) => self.field_json(field, name, values, out, depth)?,
+                    None => out.extend_from_slice(b"null"),
+                }
+                return Ok(());
+            }
+            _ => {}
+        }
+        out.push(b'{');
+        for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, of(field)?))) {
+            self.budget.grow(field.name.len() + STEP)?;
+            crate::arrow::json::raw::put_name(out, &field.name);
+            self.field_json(field, name, values, out, depth)?;
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
+    fn field_json(&self, field: &Field, scope: &str, values: &[Value<'_>], out: &mut Vec<u8>, depth: usize) -> Decoded {
+        match &field.kind {
+            FieldType::Map(key, value) => self.json_map(*key, value, scope, values, out, depth),
+            kind if field.is_repeated() => {
+                out.push(b'[');
+                let mut lead: &[u8] = b"";
+                let mut add = |value| {
+                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    self.json_value(kind, scope, value, out, depth)
+                };
+                let packed = self.number_type(kind, scope);
+                for value in values {
+                    match (packed, *value) {
+                        (Some(scalar), Value::Bytes(packed)) => unpack(scalar, packed, &mut add)?,
+                        (_, value) => add(value)?,
+                    }
+                }
+                out.push(b']');
+                Ok(())
+            }
+            kind => self.json_value(kind, scope, *values.last().ok_or(WRONG)?, out, depth),
+        }
+    }
+
+    /// Returns the scalar type of numbers and enums, which a repeated field may have packed into one value.
+    fn number_type(&self, kind: &FieldType, scope: &str) -> Option<Scalar> {
+        match kind {
+            FieldType::Scalar(Scalar::String | Scalar::Bytes) => None,
+            FieldType::Scalar(scalar) => Some(*scalar),
+            FieldType::Named(name) => match self.schema.get(self.schema.resolve(name, scope)?)? {
+                Found::Enum(_) => Some(Scalar::Int32),
+                Found::Message(_) => None,
+            },
+            FieldType::Map(..) | FieldType::Group(_) => None,
+        }
+    }
+
+    fn json_map(
+        &self,
+        key: Scalar,
+        kind: &FieldType,
+        scope: &str,
+        entries: &[Value<'_>],
+        out: &mut Vec<u8>,
+        depth: usize,
+    ) -> Decoded {
+        out.push(b'{');
+        for entry in entries {
+            let Value::Bytes(entry) = entry else { return Err(WRONG) };
+            let [own, value] = entry_of(entry)?;
+            // The names of JSON are texts, whatever the type of the key.
+            let mut name = Vec::new();
+            scalar(key, own.unwrap_or(zero(key)), &mut name, 0)?;
+            crate::arrow::json::raw::put_name(out, &String::from_utf8_lossy(&name));
+            let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));
+            self.json_value(kind, scope, value, out, depth)?;
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
+    fn json_value(&self, kind: &FieldType, scope: &str, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        let name = match kind {
+            FieldType::Scalar(kind) => return scalar(*kind, value, out, 1),
+            FieldType::Map(..) => return Err(WRONG),
+            FieldType::Named(name) | FieldType::Group(name) => self.schema.resolve(name, scope).ok_or(MISFIT)?,
+        };
+        match (self.schema.get(name), value) {
+            (Some(Found::Enum(of_values)), Value::Varint(number)) => {
+                match of_values.values.iter().find(|value| value.number == number as i32) {
+                    Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
+                    None => scalar(Scalar::Int32, value, out, 1),
+                }
+            }
+            (_, Value::Bytes(bytes)) => self.json(name, bytes, out, depth + 1),
+            _ => Err(WRONG),
+        }
+    }
+}
+
+/// Writes a scalar as JSON. At depth 0, texts have no quotes.
+pub(super) fn scalar(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
+    match (kind, integer(kind, value), value) {
+        (Scalar::Bool, Some(number), _) => out.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
+        (_, Some(number), _) => out.extend_from_slice(number.to_string().as_bytes()),
+        (Scalar::Float, _, Value::Fixed32(bits)) => number(f32::from_bits(bits), out, depth),
+        (Scalar::Double, _, Value::Fixed64(bits)) => number(f64::from_bits(bits), out, depth),
+        (Scalar::String, _, Value::Bytes(bytes)) => {
+            text(std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?, out, depth);
+        }
+        (Scalar::Bytes, _, Value::Bytes(bytes)) => text(&hex(bytes), out, depth),
+        _ => return Err(WRONG),
+    }
+    Ok(())
+}

@@ -1,0 +1,231 @@
+//! Compiles a Protobuf message for columns: how each field becomes a cell.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow_schema::DataType;
+
+use super::avro_plan::Targets;
+use super::cells::{Cells, Store};
+use super::protobuf::next;
+use super::protobuf_types::{Special, scalar_type, special};
+use super::types::per_second;
+use super::{Decoded, MISFIT};
+use crate::registry::protobuf::wire::Reader;
+use crate::registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scalar};
+
+/// How a value becomes a cell.
+#[derive(Debug)]
+pub(super) enum Read {
+    Scalar(Scalar),
+    /// The keys of the constants in the column's dictionary, by their numbers.
+    Enum(Vec<(i32, i32)>),
+    /// The names of the constants, for a column of text.
+    Name(Vec<(i32, String)>),
+    /// A `Timestamp` or a `Duration`, in units of this many nanoseconds.
+    Time(i64),
+    Wrapper(Scalar),
+    Message(Box<Plan>),
+    /// A message without fields: whether it is there.
+    Presence,
+    /// A message as text, by its full name.
+    Json(String),
+}
+
+/// How a field becomes a column.
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) number: u32,
+    pub(super) index: usize,
+    pub(super) shape: Shape,
+    pub(super) read: Read,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Shape {
+    /// Null if it was not sent.
+    Optional,
+    /// The default of its type if it was not sent.
+    Plain,
+    Repeated,
+    Map(Scalar),
+    /// A single value in a column of lists.
+    Item {
+        is_plain: bool,
+    },
+    /// A list or a map in a column of text.
+    Json,
+}
+
+/// How a message becomes columns.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// Its full name.
+    pub(super) name: String,
+    pub(super) columns: Vec<Column>,
+    by_number: ByNumber,
+    /// For the fields of which a later value does not simply replace an earlier one: a bit for each, or for its oneof.
+    bits: Option<ByNumber>,
+    /// The columns that the message lacks.
+    pub(super) missing: Vec<usize>,
+}
+
+/// A small number for some field numbers.
+#[derive(Debug, Default)]
+struct ByNumber {
+    small: Vec<Option<u32>>,
+    large: HashMap<u32, u32>,
+}
+
+/// The numbers up to which fields are found by a table.
+const TABLE: u32 = 256;
+
+impl ByNumber {
+    fn insert(&mut self, number: u32, value: usize) {
+        if number < TABLE {
+            self.small.resize(self.small.len().max(number as usize + 1), None);
+            self.small[number as usize] = Some(value as u32);
+        } else {
+            self.large.insert(number, value as u32);
+        }
+    }
+
+    #[inline]
+    fn get(&self, number: u32) -> Option<u32> {
+        if number < TABLE { *self.small.get(number as usize)? } else { self.large.get(&number).copied() }
+    }
+}
+
+impl Plan {
+    /// Compiles the reading of a message into columns. The fields without a column are added to `lacks`.
+    ///
+    /// # Errors
+    /// A column cannot take the values of its field.
+    pub(super) fn new(
+        schema: &ProtoSchema,
+        (scope, message): (&str, &Message),
+        targets: &Targets<'_>,
+        cells: &mut [Cells],
+        lacks: &mut Vec<String>,
+    ) -> Decoded<Plan> {
+        let (mut columns, mut by_number, mut bits) = (Vec::new(), ByNumber::default(), None::<ByNumber>);
+        let mut seen = (HashSet::new(), HashSet::new());
+        for (position, field) in schema.fields(scope, message).enumerate() {
+            let number = field.number.unsigned_abs();
+            if !seen.0.insert(number) || !seen.1.insert(&field.name) {
+                return Err("its schema has a field twice");
+            }
+            if let Some(oneof) = field.oneof {
+                bits.get_or_insert_default().insert(number, 63 - oneof % 64);
+            }
+            let Some(index) = targets.field(&field.name) else {
+                lacks.push(field.name.clone());
+                continue;
+            };
+            let cells = &mut cells[index];
+            let is_plain = |read: &Read| {
+                matches!(read, Read::Scalar(_) | Read::Enum(_) | Read::Name(_)) && !schema.has_presence(scope, field)
+            };
+            let is_single = !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
+            let (shape, read) = match (&field.kind, &mut cells.store) {
+                (_, Store::Text(_)) if !is_single => (Shape::Json, Read::Presence),
+                (FieldType::Map(key, value), Store::Map(_, keys, values)) if takes(keys, *key) => {
+                    (Shape::Map(*key), read(schema, value, scope, values)?)
+                }
+                (kind, Store::List(_, items)) => {
+                    let read = read(schema, kind, scope, items)?;
+                    (if is_single { Shape::Item { is_plain: is_plain(&read) } } else { Shape::Repeated }, read)
+                }
+                _ if !is_single => return Err(MISFIT),
+                (kind, _) => {
+                    let read = read(schema, kind, scope, cells)?;
+                    (if is_plain(&read) { Shape::Plain } else { Shape::Optional }, read)
+                }
+            };
+            let has_pieces = matches!(read, Read::Message(_) | Read::Json(_)) || matches!(shape, Shape::Item { .. });
+            if is_single && has_pieces && field.oneof.is_none() {
+                bits.get_or_insert_default().insert(number, position % 64);
+            }
+            by_number.insert(number, columns.len());
+            columns.push(Column { number, index, shape, read });
+        }
+        let missing = targets.others(columns.iter().map(|column| column.index));
+        Ok(Plan { name: scope.to_owned(), columns, by_number, bits, missing })
+    }
+
+    /// Compiles the reading of a message into a column of structs.
+    fn nested(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Plan> {
+        let DataType::Struct(fields) = cells.kind().clone() else { return Err(MISFIT) };
+        let Store::Struct(columns) = &mut cells.store else { return Err(MISFIT) };
+        Plan::new(schema, (name, message), &Targets::new(&fields), columns, &mut cells.lacks)
+    }
+
+    #[inline]
+    pub(super) fn column(&self, number: u32) -> Option<&Column> {
+        self.columns.get(self.by_number.get(number)? as usize)
+    }
+
+    /// Returns whether a message may have two fields of one oneof, or an inner message in several pieces.
+    #[inline]
+    pub(super) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
+        let Some(bits) = &self.bits else { return Ok(false) };
+        let (mut seen, mut reader) = (0u64, Reader::new(bytes));
+        while let Some((number, _)) = next(&mut reader)? {
+            let bit = bits.get(number).map_or(0, |bit| 1 << bit);
+            if seen & bit != 0 {
+                return Ok(true);
+            }
+            seen |= bit;
+        }
+        Ok(false)
+    }
+}
+
+fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) -> Decoded<Read> {
+    let name = match kind {
+        FieldType::Scalar(scalar) if takes(cells, *scalar) => return Ok(Read::Scalar(*scalar)),
+        FieldType::Scalar(_) | FieldType::Map(..) => return Err(MISFIT),
+        FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope).ok_or(MISFIT)?,
+    };
+    let (values, kind) = match schema.get(name).ok_or(MISFIT)? {
+        Found::Enum(of_values) => (of_values.values.iter(), cells.kind().clone()),
+        Found::Message(message) => {
+            return match (special(name, message), cells.kind()) {
+                (Some(Special::Timestamp), DataType::Timestamp(unit, _))
+                | (Some(Special::Duration), DataType::Duration(unit)) => {
+                    Ok(Read::Time(1_000_000_000 / per_second(*unit)))
+                }
+                (Some(Special::Wrapper(scalar)), _) if takes(cells, scalar) => Ok(Read::Wrapper(scalar)),
+                (None, DataType::Boolean) if schema.fields(name, message).next().is_none() => Ok(Read::Presence),
+                _ => whole(schema, name, message, cells),
+            };
+        }
+    };
+    match &mut cells.store {
+        Store::Symbols(_, symbols) => Ok(Read::Enum(values.map(|it| (it.number, symbols.key(&it.name))).collect())),
+        Store::Text(_) => Ok(Read::Name(values.map(|it| (it.number, it.name.clone())).collect())),
+        _ if matches!(kind, DataType::Int32 | DataType::Int64) => Ok(Read::Scalar(Scalar::Int32)),
+        _ => Err(MISFIT),
+    }
+}
+
+/// Compiles the reading of a message into one column, as a struct or as text.
+pub(super) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Read> {
+    match cells.store {
+        Store::Text(_) => Ok(Read::Json(name.to_owned())),
+        _ => Plan::nested(schema, name, message, cells).map(|plan| Read::Message(Box::new(plan))),
+    }
+}
+
+/// Returns whether a column takes the values of a scalar type.
+fn takes(cells: &Cells, scalar: Scalar) -> bool {
+    use DataType::{Boolean, Decimal128, Float32, Float64, Int32, Int64, UInt32, UInt64};
+    match (scalar_type(scalar), cells.kind()) {
+        _ if matches!(cells.store, Store::Text(_)) => true,
+        (DataType::Utf8 | DataType::Binary, _) => matches!(cells.store, Store::Binary(_)),
+        (own, column) if own == *column => true,
+        (Boolean, Int32 | UInt32) | (Boolean | UInt32, UInt64) | (Boolean | Int32 | UInt32, Int64) => true,
+        (Boolean | Int32 | UInt32 | Int64 | UInt64, Decimal128(20.., 0)) => true,
+        (Int32 | UInt32 | Int64 | UInt64 | Float32, Float64) => true,
+        _ => false,
+    }
+}

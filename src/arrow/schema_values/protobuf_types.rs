@@ -1,0 +1,114 @@
+//! The columns for Protobuf messages.
+//!
+//! | Protobuf | column |
+//! |---|---|
+//! | int32, sint32, sfixed32; int64, sint64, sfixed64 | int32; int64 |
+//! | uint32, fixed32; uint64, fixed64 | uint32; uint64 |
+//! | float, double, bool, string, bytes | float32, float64, boolean, text, bytes |
+//! | enum | dictionary of texts; the number of an unknown constant as text |
+//! | message | struct; one without fields: true, or null |
+//! | an extension | a column `[package.name]` |
+//! | the fields of a oneof | columns, of which at most one is not null |
+//! | repeated, map | list, map |
+//! | google.protobuf.Timestamp, Duration | timestamp in UTC, duration, both in nanoseconds |
+//! | google.protobuf.Int64Value and the other wrappers | their value, or null |
+//! | a message within itself, google.protobuf.Struct | text: JSON |
+//!
+//! A field that was not sent is null if the schema can tell: a message, a field of a oneof, one with `optional`, or one of an
+//! edition without implicit presence. Otherwise it has the default of its type, as in every language.
+
+use std::collections::HashSet;
+
+use arrow_schema::{DataType, Fields, TimeUnit};
+
+use super::types::{Around, field, list, map, names};
+use crate::registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
+
+const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
+
+/// Returns the columns of a message.
+pub(super) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fields {
+    let mut fields = Fields::empty();
+    Around::new().column(name, 0, |around| {
+        fields = fields_of(schema, name, message, around);
+        DataType::Null
+    });
+    fields
+}
+
+fn fields_of<'a>(schema: &'a ProtoSchema, name: &'a str, message: &'a Message, around: &mut Around<&'a str>) -> Fields {
+    let column = |one: &'a Field| {
+        let kind = match one.is_repeated() {
+            true => around.inside(1, |around| list(kind_of(schema, &one.kind, name, around))),
+            false => kind_of(schema, &one.kind, name, around),
+        };
+        field(&one.name, kind)
+    };
+    // A descriptor may have a name twice.
+    let mut names = HashSet::new();
+    schema.fields(name, message).filter(|field| names.insert(&field.name)).map(column).collect()
+}
+
+fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, around: &mut Around<&'a str>) -> DataType {
+    match kind {
+        FieldType::Scalar(scalar) => scalar_type(*scalar),
+        FieldType::Map(key, value) => {
+            around.inside(2, |around| map(scalar_type(*key), kind_of(schema, value, scope, around)))
+        }
+        FieldType::Named(name) | FieldType::Group(name) => {
+            let Some(name) = schema.resolve(name, scope) else { return DataType::Null };
+            match schema.get(name) {
+                Some(Found::Enum(_)) => names(),
+                Some(Found::Message(message)) => match special(name, message) {
+                    Some(Special::Timestamp) => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
+                    Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
+                    Some(Special::Wrapper(scalar)) => scalar_type(scalar),
+                    Some(Special::Json) => DataType::Utf8,
+                    None if schema.fields(name, message).next().is_none() => DataType::Boolean,
+                    None => around.column(name, message.fields.len(), |around| {
+                        DataType::Struct(fields_of(schema, name, message, around))
+                    }),
+                },
+                None => DataType::Null,
+            }
+        }
+    }
+}
+
+/// A message with a meaning of its own.
+pub(super) enum Special {
+    Timestamp,
+    Duration,
+    Wrapper(Scalar),
+    /// Any JSON value.
+    Json,
+}
+
+pub(super) fn special(name: &str, message: &Message) -> Option<Special> {
+    let name = name.strip_prefix("google.protobuf.")?;
+    match (name, message.fields.as_slice()) {
+        ("Timestamp", _) => Some(Special::Timestamp),
+        ("Duration", _) => Some(Special::Duration),
+        ("Struct" | "Value" | "ListValue", _) => Some(Special::Json),
+        (name, [Field { kind: FieldType::Scalar(scalar), .. }])
+            if name.strip_suffix("Value").is_some_and(|kind| WRAPPERS.contains(&kind)) =>
+        {
+            Some(Special::Wrapper(*scalar))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn scalar_type(scalar: Scalar) -> DataType {
+    match scalar {
+        Scalar::Int32 | Scalar::Sint32 | Scalar::Sfixed32 => DataType::Int32,
+        Scalar::Int64 | Scalar::Sint64 | Scalar::Sfixed64 => DataType::Int64,
+        Scalar::Uint32 | Scalar::Fixed32 => DataType::UInt32,
+        Scalar::Uint64 | Scalar::Fixed64 => DataType::UInt64,
+        Scalar::Float => DataType::Float32,
+        Scalar::Double => DataType::Float64,
+        Scalar::Bool => DataType::Boolean,
+        Scalar::String => DataType::Utf8,
+        Scalar::Bytes => DataType::Binary,
+    }
+}

@@ -1,0 +1,110 @@
+//! Single values as JSON, with all their digits.
+
+use arrow_schema::TimeUnit;
+
+use super::Decoded;
+use super::types::per_second;
+use crate::common::datetime;
+
+/// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
+const MOST_DECIMAL: usize = 1024;
+
+/// Writes a text, with quotes unless it is the whole value.
+pub(super) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
+    if depth == 0 {
+        return out.extend_from_slice(text.as_bytes());
+    }
+    // Writing to a Vec cannot fail.
+    let _ = serde_json::to_writer(out, text);
+}
+
+/// Writes a floating point number. One that is not finite is a text, as in Protobuf's JSON.
+pub(super) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mut Vec<u8>, depth: usize) {
+    match number.into() {
+        // Writing to a Vec cannot fail.
+        double if double.is_finite() => drop(serde_json::to_writer(out, &number)),
+        double if double.is_nan() => text("NaN", out, depth),
+        double => text(if double > 0.0 { "Infinity" } else { "-Infinity" }, out, depth),
+    }
+}
+
+/// Returns bytes as hexadecimal digits, as in the JSON of all tables.
+pub(super) fn hex(bytes: &[u8]) -> String {
+    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
+/// Returns a decimal from its unscaled number, which is big-endian in two's complement.
+pub(super) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
+    if bytes.len() > MOST_DECIMAL || scale.unsigned_abs() > MOST_DECIMAL as u64 {
+        return Err("a decimal has more than 1024 bytes, or a scale above 1024");
+    }
+    let is_negative = bytes.first().is_some_and(|first| first & 0x80 != 0);
+    // The magnitude in groups of nine digits, the lowest first. That of a negative number is its complement plus one.
+    let mut groups = vec![0u64];
+    let steps = bytes.iter().map(|byte| (256, if is_negative { !byte } else { *byte }));
+    for (factor, byte) in steps.chain([(1, u8::from(is_negative))]) {
+        let mut carry = u64::from(byte);
+        for group in &mut groups {
+            let sum = *group * factor + carry;
+            (*group, carry) = (sum % 1_000_000_000, sum / 1_000_000_000);
+        }
+        groups.extend((carry > 0).then_some(carry));
+    }
+    let mut digits = groups.iter().rev().map(|group| format!("{group:09}")).collect::<Vec<_>>().concat();
+    digits.push_str(&"0".repeat(usize::try_from(-scale).unwrap_or(0)));
+    let scale = usize::try_from(scale).unwrap_or(0);
+    let digits = format!("{:0>width$}", digits.trim_start_matches('0'), width = scale + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - scale);
+    Ok(format!("{}{whole}{}{fraction}", if is_negative { "-" } else { "" }, if scale > 0 { "." } else { "" }))
+}
+
+/// Returns the digits after the point for this part of a second: three, six or nine, as many as it needs.
+pub(super) fn fraction(nanos: u64) -> String {
+    let digits = format!("{nanos:09}");
+    let needed = digits.trim_end_matches('0').len().max(1).next_multiple_of(3);
+    digits[..needed].to_owned()
+}
+
+/// Returns a time in UTC without a zone, from its nanoseconds since 1970.
+pub(super) fn moment(nanos: i128) -> Decoded<String> {
+    let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is too far away")?;
+    let shown = datetime::show(millis);
+    let seconds = shown.rsplit_once('.').map_or(shown.as_str(), |(seconds, _)| seconds);
+    Ok(format!("{seconds}.{}", fraction(nanos.rem_euclid(1_000_000_000) as u64)))
+}
+
+/// Returns a time of day. MySQL's may be negative, or longer than a day.
+pub(super) fn time_of_day(nanos: i128) -> String {
+    let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs() / 1_000_000_000);
+    let fraction = fraction((nanos.unsigned_abs() % 1_000_000_000) as u64);
+    format!("{sign}{:02}:{:02}:{:02}.{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+}
+
+/// Returns a number of a unit in nanoseconds.
+pub(super) fn nanos(number: i64, unit: TimeUnit) -> i128 {
+    i128::from(number) * i128::from(1_000_000_000 / per_second(unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_decimal_has_the_digits_of_its_scale() {
+        for (bytes, scale, expected) in
+            [(&[4, 8][..], 2, "10.32"), (&[0xfb], 3, "-0.005"), (&[], 0, "0"), (&[0], 1, "0.0"), (&[7], -2, "700")]
+        {
+            assert_eq!(decimal(bytes, scale).unwrap(), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_decimal_is_its_number(number: i128) {
+            prop_assert_eq!(decimal(&number.to_be_bytes(), 0).unwrap(), number.to_string());
+        }
+    }
+}

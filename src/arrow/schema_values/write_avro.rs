@@ -1,0 +1,454 @@
+//! Compiles an Avro schema for the columns of a frame, and writes their cells.
+
+use std::collections::HashMap;
+
+use arrow_array::ArrayRef;
+use arrow_array::cast::AsArray;
+use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
+use serde_json::Value;
+
+use super::Written;
+use super::avro_types::{branch_names, branches};
+use super::logical::Logical;
+use super::texts::nanos;
+use super::write_cells::{bytes, decimal, double, float, integer, is_null, item_of, pair_of, within};
+use crate::arrow::plan::flat;
+use crate::registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
+use crate::registry::definition::guid_bytes;
+use crate::registry::protobuf::wire::{put_varint, zigzag};
+
+/// How many values the default of a field may have. Records may have themselves as their default.
+const MOST_DEFAULT: usize = 500;
+
+/// How a cell is written.
+#[derive(Debug)]
+pub(super) enum Write {
+    Null,
+    Boolean,
+    /// An int or a long, with the nanoseconds in a unit of the column and of the field.
+    Integer {
+        is_long: bool,
+        units: (i128, i128),
+    },
+    Float,
+    Double,
+    /// With whether the column has bytes, which must be UTF-8.
+    String(bool),
+    Bytes,
+    Fixed(usize),
+    Uuid,
+    /// With the number of bytes if they are fixed.
+    Decimal {
+        size: Option<usize>,
+        precision: u32,
+        scale: i64,
+    },
+    /// The symbols of an enum.
+    Enum(Vec<String>),
+    /// The index of null, and the branches that may take a value, the best first.
+    Union(Option<i64>, Vec<(i64, Write)>),
+    /// The index of null, and the branch of each child of a struct.
+    Branches(Option<i64>, Vec<(i64, Write)>),
+    Array(Box<Write>),
+    Map(Box<Write>),
+    /// The name and the column or child of each field; otherwise the bytes of its default.
+    Record(Vec<Result<(String, usize, Write), Vec<u8>>>),
+}
+
+/// Why a column cannot be written as a type.
+#[derive(Debug)]
+pub(super) enum Misfit {
+    /// Their kinds differ.
+    Type(String),
+    /// A field needs a column.
+    Field(String),
+}
+
+/// A field that a record lacks, or has with a type of another kind.
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) record: Name,
+    pub(super) column: FieldRef,
+    pub(super) is_new: bool,
+    pub(super) reason: String,
+}
+
+/// Compiles a schema. What it returns can only be used if there are no changes.
+pub(super) struct Compiler<'a> {
+    schema: &'a AvroSchema,
+    pub(super) changes: Vec<Change>,
+}
+
+impl<'a> Compiler<'a> {
+    pub(super) fn new(schema: &'a AvroSchema) -> Compiler<'a> {
+        Compiler { schema, changes: Vec::new() }
+    }
+
+    /// Returns how a column is written as a type.
+    pub(super) fn compile(&mut self, id: TypeId, column: &DataType) -> Result<Write, Misfit> {
+        use DataType::*;
+        let (schema, column) = (self.schema, flat(column));
+        let known = schema.get(id);
+        let logical = Logical::of_avro(known);
+        let misfit = || {
+            let meaning = known.logical().map(|name| format!(" with {name}")).unwrap_or_default();
+            Misfit::Type(format!("the column is {column}, and the schema has {}{meaning}", schema.described(id)))
+        };
+        let is_long = matches!(known.kind, Kind::Long);
+        let scaled = |own: i128, unit: i128| Write::Integer { is_long, units: (own, unit) };
+        let (day, of) = (nanos(86_400, TimeUnit::Second), |unit: &TimeUnit| nanos(1, *unit));
+        let is_number = column.is_integer() || column.is_floating();
+        let is_text = matches!(column, Utf8 | LargeUtf8 | Utf8View);
+        let is_binary = matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_));
+        Ok(match (&known.kind, logical, &column) {
+            (Kind::Union(all), ..) => return self.union(id, all, &column)?.ok_or_else(misfit),
+            (Kind::Null, _, Null) => Write::Null,
+            (Kind::Boolean, _, Boolean) => Write::Boolean,
+            (_, Some(Logical::Date), Date32) => scaled(1, 1),
+            (_, Some(Logical::Date), Date64) => scaled(of(&TimeUnit::Millisecond), day),
+            (_, Some(Logical::Date), Timestamp(own, None)) => scaled(of(own), day),
+            (_, Some(Logical::Time(unit)), Time32(own) | Time64(own)) => scaled(of(own), of(&unit)),
+            // A time without a zone is in UTC, as everywhere in this package.
+            (_, Some(Logical::Timestamp(unit, is_utc)), Timestamp(own, zone))
+                if is_utc || matches!(zone.as_deref(), None | Some("UTC" | "+00:00")) =>
+            {
+                scaled(of(own), of(&unit))
+            }
+            (_, Some(Logical::Uuid), _) if is_text => Write::Uuid,
+            (kind, Some(Logical::Decimal { precision, scale }), _) if column.is_numeric() => {
+                let size = if let Kind::Fixed(fixed) = kind { Some(fixed.size) } else { None };
+                Write::Decimal { size, precision: u32::try_from(precision).unwrap_or(u32::MAX), scale }
+            }
+            (_, Some(Logical::Decimal { .. }), _) => return Err(misfit()),
+            (Kind::Int | Kind::Long, _, _) if column.is_integer() || is_number && logical.is_none() => scaled(1, 1),
+            (Kind::Float, ..) if is_number => Write::Float,
+            (Kind::Double, ..) if is_number => Write::Double,
+            (Kind::String, ..) if is_text || is_binary => Write::String(is_binary),
+            (Kind::Bytes, ..) if is_text || is_binary => Write::Bytes,
+            (Kind::Fixed(fixed), ..) if is_binary => Write::Fixed(fixed.size),
+            (Kind::Enum(of_symbols), ..) if is_text => Write::Enum(of_symbols.symbols.clone()),
+            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields)?,
+            (Kind::Array(items), ..) => {
+                Write::Array(Box::new(self.inner(*items, item_of(&column).ok_or_else(misfit)?.data_type())?))
+            }
+            (Kind::Map(values), ..) => {
+                let is_key = |key: &DataType| key.is_integer() || matches!(key, Utf8 | LargeUtf8 | Utf8View);
+                let (_, value) = pair_of(&column).filter(|(key, _)| is_key(&flat(key))).ok_or_else(misfit)?;
+                Write::Map(Box::new(self.inner(*values, value)?))
+            }
+            _ => return Err(misfit()),
+        })
+    }
+
+    /// Compiles a type within another. Lists that are all empty have items of the type null, which fit any type.
+    fn inner(&mut self, id: TypeId, column: &DataType) -> Result<Write, Misfit> {
+        match self.compile(id, column) {
+            Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
+            write => write,
+        }
+    }
+
+    fn union(&mut self, id: TypeId, all: &[TypeId], column: &DataType) -> Result<Option<Write>, Misfit> {
+        let schema = self.schema;
+        let null = all.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null)).map(|index| index as i64);
+        if column.is_null() {
+            return Ok(Some(Write::Union(null, Vec::new())));
+        }
+        // A struct with a field for each branch, as a scan returns it.
+        if let (DataType::Struct(fields), true) = (column, branches(schema, id).count() > 1) {
+            let named = |name: &str| {
+                let names = || all.iter().map(|branch| branch_names(schema.kind(*branch)));
+                names().position(|(_, full)| full == name).or_else(|| names().position(|(short, _)| short == name))
+            };
+            let found: Option<Vec<usize>> = fields.iter().map(|field| named(field.name())).collect();
+            if let Some(found) = found.filter(|found| !found.is_empty()) {
+                let writes =
+                    found.into_iter().zip(fields).map(|(at, it)| Ok((at as i64, self.inner(all[at], it.data_type())?)));
+                return Ok(Some(Write::Branches(null, writes.collect::<Result<_, _>>()?)));
+            }
+        }
+        let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
+        for (index, branch) in (0..).zip(all) {
+            let mut compiler = Compiler::new(schema);
+            match compiler.compile(*branch, column) {
+                Ok(write) if compiler.changes.is_empty() => fitting.push((index, write)),
+                Ok(_) if nearest.as_ref().is_none_or(|it| compiler.changes.len() < it.len()) => {
+                    nearest = Some(compiler.changes)
+                }
+                Err(misfit @ Misfit::Field(_)) => lacking = Some(misfit),
+                _ => {}
+            }
+        }
+        // A branch of the column's own kind is better than one to which its values can be converted.
+        fitting.sort_by_key(|(index, write)| match write {
+            Write::Integer { .. } if Logical::of_avro(schema.get(all[*index as usize])).is_some() => 2,
+            Write::Integer { .. } => u8::from(column.is_floating()) * 3,
+            Write::Double => u8::from(*column != DataType::Float64),
+            Write::Float => u8::from(*column != DataType::Float32) * 2,
+            Write::Decimal { .. } | Write::String(true) => 4,
+            Write::Bytes => 1,
+            _ => 0,
+        });
+        match (fitting.is_empty(), nearest, lacking) {
+            (true, Some(changes), _) => self.changes.extend(changes),
+            (true, None, lacking) => return lacking.map_or(Ok(None), Err),
+            (false, ..) => {}
+        }
+        Ok(Some(Write::Union(null, fitting)))
+    }
+
+    fn record(&mut self, record: &Record, columns: &Fields) -> Result<Write, Misfit> {
+        let (schema, name) = (self.schema, &record.named.name);
+        let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
+        let mut fields = Vec::new();
+        for field in &record.fields {
+            let Some(index) = by_name.remove(&field.name) else {
+                let mut bytes = Vec::new();
+                let default = field.default.as_ref().unwrap_or(&Value::Null);
+                put_default(schema, field.schema, default, &mut bytes, &mut { MOST_DEFAULT }).map_err(|problem| {
+                    let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
+                    Misfit::Field(format!(
+                        "field {:?} of {name} has no column and {problem}: add the column",
+                        field.name
+                    ))
+                })?;
+                fields.push(Err(bytes));
+                continue;
+            };
+            let column = &columns[index];
+            match self.inner(field.schema, column.data_type()) {
+                Ok(write) => fields.push(Ok((field.name.clone(), index, write))),
+                Err(Misfit::Type(problem)) => {
+                    let reason = format!("field {:?} of {name}: {problem}", field.name);
+                    self.changes.push(Change { record: name.clone(), column: column.clone(), is_new: false, reason });
+                }
+                Err(misfit) => return Err(misfit),
+            }
+        }
+        for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
+            let reason = format!("record {name} has no field {:?}", column.name());
+            self.changes.push(Change { record: name.clone(), column: column.clone(), is_new: true, reason });
+        }
+        Ok(Write::Record(fields))
+    }
+}
+
+/// What a value is written from.
+#[derive(Clone, Copy)]
+pub(super) enum Cell<'a> {
+    Of(&'a ArrayRef),
+    /// The columns of the frame, which are like the children of a struct.
+    Row(&'a [ArrayRef]),
+}
+
+impl Write {
+    /// Writes a cell of a column that was cast to its widest type.
+    pub(super) fn cell(&self, cell: Cell<'_>, row: usize, out: &mut Vec<u8>) -> Written {
+        let children = || match cell {
+            Cell::Of(column) => column.as_struct().columns(),
+            Cell::Row(columns) => columns,
+        };
+        let mut put_null = |null: &Option<i64>| null.map(|null| long(out, null)).ok_or_else(|| NOT_NULL.to_owned());
+        match (self, cell) {
+            (Write::Null, _) => Ok(()),
+            (Write::Union(null, _) | Write::Branches(null, _), Cell::Of(column)) if is_null(column, row) => {
+                put_null(null)
+            }
+            (_, Cell::Of(column)) if is_null(column, row) => Err(NOT_NULL.to_owned()),
+            (Write::Union(_, branches), _) => {
+                let (start, mut first) = (out.len(), None);
+                for (index, write) in branches {
+                    long(out, *index);
+                    let Err(problem) = write.cell(cell, row, out) else { return Ok(()) };
+                    first.get_or_insert(problem);
+                    out.truncate(start);
+                }
+                Err(first.unwrap_or_default())
+            }
+            (Write::Branches(null, branches), _) => {
+                let mut set = branches.iter().zip(children()).filter(|(_, child)| !is_null(child, row));
+                match (set.next(), set.next()) {
+                    (None, _) => put_null(null),
+                    (Some(((index, write), child)), None) => {
+                        long(out, *index);
+                        write.cell(Cell::Of(child), row, out)
+                    }
+                    _ => Err("two branches of a union have a value".to_owned()),
+                }
+            }
+            (Write::Record(fields), _) => fields.iter().try_for_each(|field| match field {
+                Ok((name, index, write)) => {
+                    write.cell(Cell::Of(&children()[*index]), row, out).map_err(|problem| format!("{name}: {problem}"))
+                }
+                Err(default) => {
+                    out.extend_from_slice(default);
+                    Ok(())
+                }
+            }),
+            (_, Cell::Of(column)) => self.value(column, row, out),
+            (_, Cell::Row(_)) => Err("its columns are those of another schema".to_owned()),
+        }
+    }
+
+    fn value(&self, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
+        match self {
+            Write::Boolean => out.push(u8::from(column.as_boolean().value(row))),
+            Write::Integer { is_long, units: (own, unit) } => {
+                let mut number = integer(column, row)?;
+                if own != unit {
+                    if number * own % unit != 0 {
+                        return Err("a time has more digits than the unit of its field: round the column".to_owned());
+                    }
+                    number = number * own / unit;
+                }
+                long(out, if *is_long { within(number, "long")? } else { within::<i32>(number, "int")?.into() });
+            }
+            Write::Float => out.extend(float(column, row)?.to_le_bytes()),
+            Write::Double => out.extend(double(column, row)?.to_le_bytes()),
+            Write::String(true) if str::from_utf8(bytes(column, row)).is_err() => {
+                return Err("it is not UTF-8".to_owned());
+            }
+            Write::String(_) | Write::Bytes => run(out, bytes(column, row)),
+            Write::Fixed(size) => match bytes(column, row) {
+                own if own.len() == *size => out.extend_from_slice(own),
+                own => return Err(format!("it has {} bytes, and its field has {size}", own.len())),
+            },
+            Write::Uuid => out.extend(guid_bytes(column.as_string::<i64>().value(row)).ok_or("it is no UUID")?),
+            Write::Enum(symbols) => {
+                let text = column.as_string::<i64>().value(row);
+                let index = symbols.iter().position(|symbol| symbol == text);
+                long(
+                    out,
+                    index.ok_or_else(|| format!("{text:?} is none of the symbols {}", symbols.join(", ")))? as i64,
+                );
+            }
+            Write::Decimal { size, precision, scale } => {
+                put_decimal(&decimal(column, row, *precision, *scale)?.to_be_bytes(), *size, out)?;
+            }
+            Write::Array(write) => {
+                let items = column.as_list::<i64>().value(row);
+                if !items.is_empty() {
+                    long(out, items.len() as i64);
+                    (0..items.len()).try_for_each(|index| write.cell(Cell::Of(&items), index, out))?;
+                }
+                out.push(0);
+            }
+            Write::Map(write) => {
+                let entries = column.as_map().value(row);
+                let (keys, values) = (entries.column(0), entries.column(1));
+                if !keys.is_empty() {
+                    long(out, keys.len() as i64);
+                }
+                for index in 0..keys.len() {
+                    match keys.data_type().is_integer() {
+                        true => run(out, integer(keys, index)?.to_string().as_bytes()),
+                        false => run(out, bytes(keys, index)),
+                    }
+                    write.cell(Cell::Of(values), index, out)?;
+                }
+                out.push(0);
+            }
+            Write::Null | Write::Union(..) | Write::Branches(..) | Write::Record(_) => {}
+        }
+        Ok(())
+    }
+}
+
+const NOT_NULL: &str = "a cell is null, and its field cannot be";
+
+fn long(out: &mut Vec<u8>, number: i64) {
+    put_varint(out, zigzag(number));
+}
+
+fn run(out: &mut Vec<u8>, bytes: &[u8]) {
+    long(out, bytes.len() as i64);
+    out.extend_from_slice(bytes);
+}
+
+/// Writes the default of a field. `left` is the number of values that it may still have.
+fn put_default(schema: &AvroSchema, id: TypeId, default: &Value, out: &mut Vec<u8>, left: &mut usize) -> Written {
+    *left = left.checked_sub(1).ok_or("its default is too large")?;
+    let wrong = || format!("the default {default} cannot be written");
+    match (schema.kind(id), default) {
+        (Kind::Union(branches), default) => {
+            for (index, branch) in branches.iter().enumerate() {
+                let mut own = Vec::new();
+                if put_default(schema, *branch, default, &mut own, left).is_ok() {
+                    long(out, index as i64);
+                    out.extend(own);
+                    return Ok(());
+                }
+            }
+            return Err(format!("the default {default} is of no branch"));
+        }
+        (Kind::Null, Value::Null) => {}
+        (Kind::Boolean, Value::Bool(is_true)) => out.push(u8::from(*is_true)),
+        (Kind::Int | Kind::Long, Value::Number(number)) if number.is_i64() => {
+            long(out, number.as_i64().unwrap_or_default())
+        }
+        (Kind::Float, Value::Number(number)) => {
+            out.extend((number.as_f64().unwrap_or_default() as f32).to_le_bytes());
+        }
+        (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
+        (Kind::String, Value::String(text)) => {
+            long(out, text.len() as i64);
+            out.extend(text.as_bytes());
+        }
+        (Kind::Enum(of_symbols), Value::String(text)) => {
+            let index =
+                of_symbols.symbols.iter().position(|symbol| symbol == text).ok_or("its default is no symbol")?;
+            long(out, index as i64);
+        }
+        (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| wrong())?.to_le_bytes()),
+        (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| wrong())?.to_le_bytes()),
+        (kind @ (Kind::Bytes | Kind::Fixed(_)), Value::String(text)) => {
+            // Each character is one byte.
+            let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().map_err(|_| wrong())?;
+            match kind {
+                Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(wrong()),
+                Kind::Fixed(_) => out.extend(bytes),
+                _ => run(out, &bytes),
+            }
+        }
+        (Kind::Array(kind), Value::Array(items)) => {
+            for item in items {
+                long(out, 1);
+                put_default(schema, *kind, item, out, left)?;
+            }
+            out.push(0);
+        }
+        (Kind::Map(kind), Value::Object(items)) => {
+            for (key, item) in items {
+                long(out, 1);
+                run(out, key.as_bytes());
+                put_default(schema, *kind, item, out, left)?;
+            }
+            out.push(0);
+        }
+        (Kind::Record(record), Value::Object(values)) => {
+            for field in &record.fields {
+                let value = values.get(&field.name).or(field.default.as_ref());
+                put_default(schema, field.schema, value.ok_or("its default lacks a field")?, out, left)?;
+            }
+        }
+        _ => return Err(wrong()),
+    }
+    Ok(())
+}
+
+/// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.
+fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> Written {
+    let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
+    let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
+    let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);
+    let own = &bytes[start..];
+    match size {
+        None => run(out, own),
+        Some(size) if own.len() <= size => {
+            out.extend(std::iter::repeat_n(sign, size - own.len()));
+            out.extend_from_slice(own);
+        }
+        Some(size) => return Err(format!("a decimal needs {} bytes, and its field has {size}", own.len())),
+    }
+    Ok(())
+}

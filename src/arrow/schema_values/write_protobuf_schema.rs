@@ -1,0 +1,199 @@
+//! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
+
+use std::cmp::Reverse;
+
+use arrow_schema::{DataType, Fields};
+
+use super::protobuf_types::special;
+use super::write_cells::{item_of, pair_of};
+use crate::arrow::plan::flat;
+use crate::registry::protobuf::file::{Constant, Import, ProtoOption};
+use crate::registry::protobuf::names::full;
+use crate::registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
+
+/// The names and types of a frame's columns, or of a struct's fields.
+pub(super) type Columns<'a> = [(&'a str, &'a DataType)];
+
+pub(super) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
+    fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect()
+}
+
+/// Returns the indexes of the messages that a frame may be written as, the one with most of its columns first: the first
+/// message of the file, and those that are no type of another one's field.
+pub(super) fn candidates(schema: &ProtoSchema, columns: &Columns<'_>) -> Vec<usize> {
+    let file = schema.file();
+    let mut used = std::collections::HashSet::new();
+    for message in &file.messages {
+        let scope = full(&file.package, &message.name);
+        used.extend(
+            message.fields.iter().filter_map(|field| message_of(schema, field, &scope)).filter(|it| *it != scope),
+        );
+    }
+    let is_part = |index: usize| used.contains(full(&file.package, &file.messages[index].name).as_str());
+    let mut indexes: Vec<usize> = (0..file.messages.len()).filter(|index| *index == 0 || !is_part(*index)).collect();
+    let shared =
+        |message: &Message| message.fields.iter().filter(|it| columns.iter().any(|(name, _)| *name == it.name)).count();
+    indexes.sort_by_cached_key(|index| Reverse(shared(&file.messages[*index])));
+    indexes
+}
+
+/// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
+fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
+    match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
+        FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope),
+        _ => None,
+    }
+}
+
+/// What new fields depend on, and what they need.
+struct Added {
+    syntax: Syntax,
+    imports: Vec<&'static str>,
+}
+
+/// Returns the text of a schema in which the message with this index, and those within it, have fields for all columns.
+pub(super) fn extended(schema: &ProtoSchema, index: usize, columns: &Columns<'_>) -> Result<String, String> {
+    let mut file = schema.written().clone();
+    let mut added = Added { syntax: file.syntax.clone(), imports: Vec::new() };
+    let (name, _) = schema.message_at(&[index]).ok_or("its schema has no message")?;
+    let owned =
+        |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
+    let mut waiting = vec![(name, owned(columns))];
+    while let Some((scope, columns)) = waiting.pop() {
+        let Some(Found::Message(message)) = schema.get(&scope) else { continue };
+        let mut new = Vec::new();
+        for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
+            let Some(field) = schema.fields(&scope, message).find(|field| field.name == *name) else {
+                new.push((name.as_str(), kind));
+                continue;
+            };
+            let inner = item_of(kind).map(|item| item.data_type()).or(pair_of(kind).map(|(_, value)| value));
+            if let (DataType::Struct(fields), Some(name)) =
+                (flat(inner.unwrap_or(kind)), message_of(schema, field, &scope))
+            {
+                waiting.push((name.to_owned(), owned(&named(&fields))));
+            }
+        }
+        match (find(&mut file.messages, &file.package, &scope), new.first()) {
+            (Some(message), _) => add_fields(message, &new, &mut added)?,
+            (None, Some((name, _))) => {
+                return Err(format!(
+                    "message {scope} has no field {name:?}, and it is defined in an imported file: change that one"
+                ));
+            }
+            (None, None) => {}
+        }
+    }
+    for path in added.imports {
+        if !file.imports.iter().any(|import| import.path == path) {
+            file.imports.push(Import { path: path.to_owned(), kind: None });
+        }
+    }
+    Ok(file.text())
+}
+
+fn find<'a>(messages: &'a mut [Message], scope: &str, wanted: &str) -> Option<&'a mut Message> {
+    messages.iter_mut().find_map(|message| match full(scope, &message.name) {
+        name if name == wanted => Some(message),
+        name => find(&mut message.messages, &name, wanted),
+    })
+}
+
+fn add_fields(message: &mut Message, columns: &Columns<'_>, added: &mut Added) -> Result<(), String> {
+    for (name, kind) in columns {
+        if message.fields.iter().any(|field| field.name == *name) {
+            continue;
+        }
+        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
+            let problem = "a field of Protobuf has letters without accents, digits and underscores";
+            return Err(format!("column {name:?}: {problem}: rename it"));
+        }
+        let (label, kind) = field_type(message, name, kind, added)?;
+        let (label, options) = match (&added.syntax, label, &kind) {
+            (Syntax::Proto2, None, FieldType::Named(_)) => (Some(Label::Optional), Vec::new()),
+            // Editions have no such label, and the file may have implicit presence.
+            (Syntax::Edition(_), Some(Label::Optional), _) => (
+                None,
+                vec![ProtoOption { name: "features.field_presence".into(), value: Constant::Word("EXPLICIT".into()) }],
+            ),
+            _ => (label, Vec::new()),
+        };
+        let mut number = message.fields.iter().map(|field| field.number).max().unwrap_or(0).saturating_add(1);
+        let taken = || message.reserved.iter().chain(&message.extension_ranges).chain(&[(19_000, 19_999)]);
+        while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
+            number = last.checked_add(1).ok_or("its message has no free field number")?;
+        }
+        let (name, doc) = ((*name).to_owned(), String::new());
+        message.fields.push(Field { name, number, label, kind, oneof: None, doc, options });
+    }
+    Ok(())
+}
+
+/// Returns the label and type of a new field. The type of a struct is added to the message.
+fn field_type(
+    message: &mut Message,
+    column: &str,
+    kind: &DataType,
+    added: &mut Added,
+) -> Result<(Option<Label>, FieldType), String> {
+    use DataType::*;
+    let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
+    let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
+    match flat(kind) {
+        Boolean => scalar(Scalar::Bool),
+        Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
+        Int64 => scalar(Scalar::Int64),
+        UInt32 => scalar(Scalar::Uint32),
+        UInt64 => scalar(Scalar::Uint64),
+        Float16 | Float32 => scalar(Scalar::Float),
+        Float64 => scalar(Scalar::Double),
+        Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
+        Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
+        Timestamp(..) => {
+            added.imports.push("google/protobuf/timestamp.proto");
+            known("Timestamp")
+        }
+        Duration(_) => {
+            added.imports.push("google/protobuf/duration.proto");
+            known("Duration")
+        }
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
+            match field_type(message, column, item.data_type(), added)? {
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
+                    Err(format!("column {column:?} has lists in lists, which Protobuf lacks: put each into a struct"))
+                }
+                (_, kind) => Ok((Some(Label::Repeated), kind)),
+            }
+        }
+        Map(entry, _) => {
+            let Struct(pair) = entry.data_type() else {
+                return Err(format!("column {column:?} is a map without pairs"));
+            };
+            let [key, value] = &pair[..] else { return Err(format!("column {column:?} is a map without pairs")) };
+            let key = field_type(message, column, key.data_type(), added)?.1;
+            let FieldType::Scalar(key) = key else {
+                return Err(format!("column {column:?} is a map whose keys are neither texts nor numbers"));
+            };
+            match field_type(message, column, value.data_type(), added)? {
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
+                    Err(format!("column {column:?} has lists in a map, which Protobuf lacks: put each into a struct"))
+                }
+                (_, value) => Ok((None, FieldType::Map(key, Box::new(value)))),
+            }
+        }
+        Struct(fields) => {
+            let mut inner = Message { name: format!("{column}_value"), ..Message::default() };
+            while message.messages.iter().any(|known| known.name == inner.name) {
+                inner.name.push('_');
+            }
+            add_fields(&mut inner, &named(&fields), added)?;
+            let name = inner.name.clone();
+            message.messages.push(inner);
+            Ok((None, FieldType::Named(name)))
+        }
+        other => {
+            Err(format!("column {column:?} is {other}, which Protobuf does not have: cast it to text or a number"))
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Avro schemas for the columns of a frame: a first one, and the next version of a topic's.
+
+use arrow_schema::{DataType, Field, TimeUnit};
+use serde_json::{Value, json};
+
+use super::write_avro::Change;
+use crate::arrow::plan::flat;
+use crate::registry::avro::{AvroSchema, Name};
+
+/// Returns the text of a schema with these changes. Everything else stays as it is.
+pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {
+    let text = schema.text();
+    let mut value: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+    for Change { record, column, is_new, reason } in changes {
+        let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
+        let fields =
+            fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: change that one"))?;
+        let mut path = record.name.clone();
+        while text.contains(&format!("\"{path}_{}", column.name())) {
+            path.push('_');
+        }
+        let new = made_fields([column.as_ref()].into_iter(), &path)?[0].take();
+        match fields.iter_mut().find(|field| field["name"] == *column.name()) {
+            None => fields.push(new),
+            Some(field) if !is_new => (field["type"], field["default"]) = (new["type"].clone(), Value::Null),
+            // Two columns have this record as their type.
+            Some(_) => {}
+        }
+    }
+    Ok(value.to_string())
+}
+
+/// Returns the definition of a record in the JSON of a schema.
+fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Option<&'a mut Value> {
+    if let Value::Array(branches) = value {
+        return branches.iter_mut().find_map(|branch| definition(branch, namespace, wanted));
+    }
+    if !value["fields"].is_array() {
+        let inner = value.as_object_mut()?.iter_mut().find(|(key, _)| matches!(key.as_str(), "items" | "values"));
+        return definition(inner?.1, namespace, wanted);
+    }
+    let name = Name::new(value["name"].as_str()?, value["namespace"].as_str().unwrap_or(namespace));
+    if name == *wanted {
+        return Some(value);
+    }
+    value["fields"]
+        .as_array_mut()?
+        .iter_mut()
+        .find_map(|field| definition(field.get_mut("type")?, &name.namespace, wanted))
+}
+
+fn or_null(kind: Value) -> Value {
+    if kind == "null" { kind } else { json!(["null", kind]) }
+}
+
+/// Returns the schema of these columns.
+pub(super) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
+    if let ([field], true) = (fields, alone) {
+        return avro_type(field.data_type(), field.name(), &name.name);
+    }
+    let mut schema =
+        json!({"type": "record", "name": name.name, "fields": made_fields(fields.iter().copied(), &name.name)?});
+    if !name.namespace.is_empty() {
+        schema["namespace"] = name.namespace.as_str().into();
+    }
+    Ok(schema)
+}
+
+fn made_fields<'a>(fields: impl Iterator<Item = &'a Field>, record: &str) -> Result<Value, String> {
+    fields
+        .map(|field| {
+            let name = field.name();
+            let kind = or_null(avro_type(field.data_type(), name, record)?);
+            Ok(json!({"name": name, "type": kind, "default": null}))
+        })
+        .collect()
+}
+
+/// Returns the Avro type of a column. `path` makes the names of inner records unique.
+fn avro_type(kind: &DataType, column: &str, path: &str) -> Result<Value, String> {
+    use DataType::*;
+    let is_name =
+        column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
+    if !is_name || column.is_empty() {
+        return Err(format!("column {column:?}: a field of Avro has letters, digits and underscores: rename it"));
+    }
+    let path = format!("{path}_{column}");
+    let logical = |kind: &str, logical: &str| json!({"type": kind, "logicalType": logical});
+    Ok(match flat(kind) {
+        Null => json!("null"),
+        Boolean => json!("boolean"),
+        Int8 | Int16 | Int32 | UInt8 | UInt16 => json!("int"),
+        Int64 | UInt32 | UInt64 => json!("long"),
+        Float16 | Float32 => json!("float"),
+        Float64 => json!("double"),
+        Utf8 | LargeUtf8 | Utf8View => json!("string"),
+        Binary | LargeBinary | BinaryView => json!("bytes"),
+        FixedSizeBinary(size) => json!({"type": "fixed", "name": path, "size": size}),
+        Date32 | Date64 => logical("int", "date"),
+        Time32(_) => logical("int", "time-millis"),
+        Time64(_) => logical("long", "time-micros"),
+        Timestamp(unit, zone) => {
+            let unit = match unit {
+                TimeUnit::Second | TimeUnit::Millisecond => "millis",
+                TimeUnit::Microsecond => "micros",
+                TimeUnit::Nanosecond => "nanos",
+            };
+            logical("long", &format!("{}timestamp-{unit}", if zone.is_some() { "" } else { "local-" }))
+        }
+        Decimal32(precision, scale)
+        | Decimal64(precision, scale)
+        | Decimal128(precision, scale)
+        | Decimal256(precision, scale)
+            if scale >= 0 =>
+        {
+            json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale})
+        }
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
+            json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path)?)})
+        }
+        Map(entry, _) => match entry.data_type() {
+            Struct(pair) if pair.len() == 2 => {
+                json!({"type": "map", "values": or_null(avro_type(pair[1].data_type(), "value", &path)?)})
+            }
+            _ => return Err(format!("column {column:?} is a map without pairs")),
+        },
+        Struct(fields) => {
+            let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path)?;
+            json!({"type": "record", "name": path, "fields": fields})
+        }
+        other => {
+            return Err(format!("column {column:?} is {other}, which Avro does not have: cast it to text or a number"));
+        }
+    })
+}

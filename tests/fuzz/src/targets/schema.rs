@@ -1,0 +1,61 @@
+//! Schemas in the three languages, and values in Avro and Protobuf.
+//!
+//! ```text
+//! language | schema | 0 | another schema, or a value          language: A, J or P
+//! ```
+
+use crate::within;
+use strandline::arrow::schema_values::{json_text, single};
+use strandline::registry::difference::Roles;
+use strandline::registry::{Parsed, SchemaType, framing};
+
+/// Returns the language, the schema, and what follows it.
+fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {
+    let (language, rest) = bytes.split_first()?;
+    let kind = match language {
+        b'J' => SchemaType::Json,
+        b'P' => SchemaType::Protobuf,
+        _ => SchemaType::Avro,
+    };
+    let end = rest.iter().position(|byte| *byte == 0).unwrap_or(rest.len());
+    Some((kind, str::from_utf8(&rest[..end]).ok()?, rest.get(end + 1..).unwrap_or_default()))
+}
+
+/// Checks that the stored text of a schema is the same schema, and that any two can be compared.
+pub fn parse(bytes: &[u8]) {
+    let Some((kind, text, other)) = parts(bytes) else { return };
+    within((64 << 20) + 4096 * bytes.len(), || {
+        let Ok(schema) = Parsed::of(kind, text, &[]) else { return };
+        let stored = schema.text(false);
+        // A descriptor may have names that no text can have. The registry refuses it then.
+        let is_descriptor = kind == SchemaType::Protobuf && !text.contains([';', '{']);
+        match Parsed::of(kind, &stored, &[]) {
+            Ok(again) => assert!(is_descriptor || again.is_same(&Parsed::of(kind, &again.text(false), &[]).unwrap())),
+            Err(problem) => assert!(is_descriptor, "{stored}: {problem}"),
+        }
+        let _ = (schema.text(true), schema.formatted("serialized"), schema.formatted("resolved"));
+        if let Some(other) = str::from_utf8(other).ok().and_then(|other| Parsed::read(kind, other, &[]).ok()) {
+            schema.differences(&other, Roles { old: "version 1", new_reads: true }, false);
+            other.differences(&schema, Roles { old: "version 1", new_reads: false }, true);
+        }
+    });
+}
+
+/// Checks that a value is one valid row and valid JSON, or an error.
+pub fn decode(bytes: &[u8]) {
+    let Some((kind, text, data)) = parts(bytes).filter(|(kind, ..)| *kind != SchemaType::Json) else { return };
+    within((64 << 20) + 4096 * bytes.len(), || {
+        let Ok(schema) = Parsed::read(kind, text, &[]) else { return };
+        let (_, framed) = framing::split(data, Some(b"\x01a GUID of 16 byt\0")).unwrap();
+        if let Ok(Some(row)) = single(&schema, framed) {
+            assert_eq!(row.len(), 1);
+            row.to_data().validate_full().unwrap();
+        }
+        if let Ok(json) = json_text(&schema, framed)
+            && let Err(error) = serde_json::from_str::<serde_json::Value>(&json)
+        {
+            let is_limit = ["recursion limit", "out of range"].iter().any(|limit| error.to_string().contains(limit));
+            assert!(is_limit, "{json}: {error}");
+        }
+    });
+}

@@ -1,0 +1,124 @@
+"""Topics with schemas for tests: schemas are registered by HTTP, and values are written by other libraries."""
+
+from __future__ import annotations
+
+import base64
+import io
+import itertools
+import json
+import os
+import urllib.error
+import urllib.request
+from typing import Any
+from urllib.parse import quote
+
+import fastavro
+from google.protobuf import descriptor_pb2, descriptor_pool, duration_pb2, message_factory, timestamp_pb2
+
+import strandline as sl
+
+OWN_COLUMNS = ["partition", "offset", "timestamp", "key", "headers"]
+_NUMBERS = itertools.count()
+
+
+def seeds(count: int) -> range:
+    """Return the seeds of a property test; a soak run has many more."""
+    return range(count * 50 if os.environ.get("STRANDLINE_SOAK") else count)
+
+
+def record(name: str, /, **fields: Any) -> dict[str, Any]:
+    """Return an Avro record; a field is its type, or a pair of its type and its default."""
+    pairs = {field: kind if isinstance(kind, tuple) else (kind,) for field, kind in fields.items()}
+    listed = [dict(zip(("name", "type", "default"), (field, *pair), strict=False)) for field, pair in pairs.items()]
+    return {"type": "record", "name": name, "fields": listed}
+
+
+def logical(kind: str, name: str, **attributes: int) -> dict[str, Any]:
+    """Return an Avro type with a logical type."""
+    return {"type": kind, "logicalType": name, **attributes}
+
+
+def avro(schema: Any, value: Any) -> bytes:
+    """Return a value as fastavro writes it."""
+    out = io.BytesIO()
+    fastavro.schemaless_writer(out, fastavro.parse_schema(schema), value)
+    return out.getvalue()
+
+
+class Subject:
+    """A new topic with the subject of its values."""
+
+    def __init__(self, cluster: sl.Cluster, producer: sl.Producer, **config: Any) -> None:
+        self.cluster, self.producer, self.topic = cluster, producer, f"topic{next(_NUMBERS)}"
+        self.name = f"{self.topic}-value"
+        cluster.create_topic(self.topic, config={key.replace("_", "."): value for key, value in config.items()})
+
+    def ask(self, method: str, path: str, **body: Any) -> Any:
+        """Return the registry's response, also if it is an error."""
+        data = json.dumps(body).encode() if body else None
+        request = urllib.request.Request(self.cluster.schema_registry_url + path, data, method=method)
+        try:
+            with urllib.request.urlopen(request, timeout=120) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            with error:
+                return json.load(error)
+
+    def post(self, schema: Any, kind: str = "AVRO", subject: str = "", **more: Any) -> Any:
+        """Return the response to a registration. A text that is no name of an Avro type is sent as it is."""
+        text = schema if isinstance(schema, str) and not schema.isalpha() else json.dumps(schema)
+        return self.ask(
+            "POST", f"/subjects/{quote(subject or self.name)}/versions", schema=text, schemaType=kind, **more
+        )
+
+    def register(self, schema: Any, kind: str = "AVRO", subject: str = "", **more: Any) -> int:
+        """Register a schema, and return its id."""
+        response = self.post(schema, kind, subject, **more)
+        assert "id" in response, response
+        return int(response["id"])
+
+    def latest(self, query: str = "") -> Any:
+        """Return the latest version."""
+        return self.ask("GET", f"/subjects/{self.name}/versions/latest{query}")
+
+    def message(self, name: str) -> Any:
+        """Return the class that google.protobuf makes of the latest version."""
+        file = descriptor_pb2.FileDescriptorProto.FromString(
+            base64.b64decode(self.latest("?format=serialized")["schema"])
+        )
+        pool = descriptor_pool.DescriptorPool()
+        for known in (timestamp_pb2, duration_pb2):
+            pool.AddSerializedFile(known.DESCRIPTOR.serialized_pb)
+        pool.Add(file)
+        return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))
+
+    def send(self, number: int, *values: bytes) -> None:
+        """Send values with this id in front."""
+        for value in values:
+            self.producer.send(self.topic, b"\0" + number.to_bytes(4, "big") + value)
+        self.producer.flush()
+
+    def send_avro(self, schema: Any, *values: Any) -> None:
+        """Register a schema, and send values with it."""
+        self.send(self.register(schema), *(avro(schema, value) for value in values))
+
+    def send_json(self, *values: Any) -> None:
+        """Send values as JSON without a schema; bytes are sent as they are."""
+        for value in values:
+            self.producer.send(self.topic, value if isinstance(value, bytes) else json.dumps(value))
+        self.producer.flush()
+
+    def scan(self, value: str = "schema", **options: Any) -> sl.Scan:
+        """Return a scan of the topic."""
+        return self.cluster.topic(self.topic).scan(value=value, **options)
+
+    def rows(self, value: str = "schema", **options: Any) -> list[dict[str, Any]]:
+        """Return the columns of the values."""
+        table = self.scan(value, **options).to_pyarrow()
+        table.validate(full=True)
+        return list(table.drop_columns([name for name in OWN_COLUMNS if name in table.column_names]).to_pylist())
+
+    def messages(self) -> list[sl.Message]:
+        """Return all records."""
+        with self.cluster.consumer(self.topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+            return list(consumer)

@@ -1,0 +1,294 @@
+"""A value with a schema is read exactly, or is an error: unions, versions, large numbers, Debezium."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, time, timezone
+from decimal import Decimal
+from typing import Any
+
+import duckdb
+import pytest
+from google.protobuf import descriptor_pb2
+
+import strandline as sl
+from support.schemas import Subject, avro, logical, record
+
+UTC = timezone.utc
+PLACED, PAID = record("Placed", item="string"), record("Paid", method="string")
+PROTO3 = 'syntax = "proto3"; import "google/protobuf/timestamp.proto"; '
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[Callable[[], Subject]]:
+    """Create topics in a cluster with a registry."""
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        yield lambda: Subject(cluster, producer)
+
+
+@pytest.fixture
+def topic(new: Callable[[], Subject]) -> Subject:
+    """A new topic."""
+    return new()
+
+
+def test_a_union_of_events_has_a_column_for_each(topic: Subject) -> None:
+    topic.send_avro(PLACED, {"item": "desk"})
+    topic.send_avro(["null", PLACED, PAID], {"item": "lamp"}, {"method": "card"}, None)
+    assert topic.rows() == [
+        {"Placed": {"item": "desk"}, "Paid": None},
+        {"Placed": {"item": "lamp"}, "Paid": None},
+        {"Placed": None, "Paid": {"method": "card"}},
+        {"Placed": None, "Paid": None},
+    ]
+    assert [row["Paid"] for row in topic.rows(columns=["Paid"])] == [None, None, {"method": "card"}, None]
+    assert [message.decode() for message in topic.messages()[2:]] == [
+        {"Placed": None, "Paid": {"method": "card"}},
+        None,
+    ]
+
+
+def test_a_record_or_null_has_the_fields_of_the_record(topic: Subject) -> None:
+    topic.send_avro(["null", PLACED], {"item": "lamp"}, None)
+    assert topic.rows() == [{"item": "lamp"}, {"item": None}]
+
+
+def test_a_type_that_becomes_a_union_is_one_of_its_branches(topic: Subject) -> None:
+    topic.send_avro(record("Row", x="string"), {"x": "1"})
+    topic.send_avro(record("Row", x=["string", "int"]), {"x": "1"}, {"x": 1})
+    assert [row["x"] for row in topic.rows()] == [{"string": "1", "int": None}] * 2 + [{"string": None, "int": 1}]
+
+
+def test_branches_with_one_name_have_their_namespaces(topic: Subject) -> None:
+    schema = record("Row", x=[record("a.Event", n="int"), record("b.Event", n="int")])
+    topic.send_avro(schema, {"x": ("a.Event", {"n": 1})}, {"x": ("b.Event", {"n": 2})})
+    assert [row["x"] for row in topic.rows()] == [
+        {"a.Event": {"n": 1}, "b.Event": None},
+        {"a.Event": None, "b.Event": {"n": 2}},
+    ]
+
+
+def test_a_type_within_itself_keeps_all_digits(topic: Subject) -> None:
+    schema = record("Node", at=logical("long", "timestamp-micros"), x="double", next=["null", "Node"])
+    topic.send_avro(schema, {"at": 0, "x": 0.0, "next": {"at": 1_000_001, "x": float("-inf"), "next": None}})
+    assert json.loads(topic.rows()[0]["next"]) == {"at": "1970-01-01T00:00:01.000001Z", "x": "-Infinity", "next": None}
+
+
+def test_a_version_outside_the_sample_adds_its_inner_fields(topic: Subject) -> None:
+    old, new = record("Row", to=record("To", a="int")), record("Row", to=record("To", a="int", b=("int", 0)))
+    first, other = topic.register(old), topic.register(new, subject=f"other-{topic.name}")
+    topic.send(first, *[b"\2"] * 400)
+    topic.send(other, b"\2\4")
+    topic.send(first, *[b"\2"] * 1700)
+    assert topic.rows()[400] == {"to": {"a": 1, "b": 2}}
+
+
+def test_a_long_that_no_double_holds_keeps_its_digits(topic: Subject) -> None:
+    topic.send_avro(record("Row", x="long"), {"x": 2**53 + 1})
+    topic.send_avro(record("Row", x="double"), {"x": 0.5})
+    assert topic.rows() == [{"x": str(2**53 + 1)}, {"x": "0.5"}]
+
+
+def test_decimals_of_any_precision_are_read_by_all_engines(topic: Subject) -> None:
+    schema = record("Row", price=logical("bytes", "decimal", precision=64, scale=2))
+    topic.send_avro(schema, {"price": Decimal("1.25")})
+    scan = topic.scan()
+    assert scan.to_polars()["price"][0] == duckdb.sql("select price from scan").fetchall()[0][0] == Decimal("1.25")
+    large = Decimal(f"-{'9' * 50}.01")
+    topic.send_avro(schema, {"price": large})
+    assert topic.scan().to_polars()["price"].to_list() == ["1.25", str(large)]
+    assert topic.messages()[1].decode() == {"price": large}
+
+
+def test_a_time_longer_than_a_day_is_text(topic: Subject) -> None:
+    topic.send_avro(record("Row", t={"type": "long", "connect.name": "io.debezium.time.MicroTime"}), {"t": 90 * 10**9})
+    assert topic.rows() == [{"t": "25:00:00.000"}]
+
+
+def test_ids_are_those_of_the_context_of_the_subject(topic: Subject) -> None:
+    topic.register(record("Row", age="long"), subject=f"people-{topic.name}")
+    context = f":.{topic.topic}:"
+    topic.register(record("Money", cents="long"), subject=f"{context}money")
+    references = [{"name": "Money", "subject": "money", "version": 1}]
+    topic.send(topic.register(record("Row", price="Money"), subject=context + topic.name, references=references), b"\n")
+    assert topic.rows() == [{"price": {"cents": 5}}] == [message.decode() for message in topic.messages()]
+
+
+def test_a_notebook_shows_the_decoded_value(topic: Subject) -> None:
+    topic.send_avro(PLACED, {"item": "<lamp>"})
+    assert "{&#x27;item&#x27;: &#x27;&lt;lamp&gt;&#x27;}" in topic.messages()[0]._repr_html_()
+
+
+def test_inner_fields_outside_a_json_schema_are_columns(topic: Subject) -> None:
+    meta = {"type": "object", "properties": {"id": {"type": "integer"}}}
+    number = topic.register(
+        {"type": "object", "properties": {"meta": meta, "all": {"type": "array", "items": meta}}}, "JSON"
+    )
+    value = {"meta": {"id": 1, "origin": "web"}, "all": [{"id": 2, "more": True}]}
+    topic.send(number, json.dumps(value).encode())
+    assert topic.rows() == [value]
+    topic.send(number, json.dumps({"meta": {"id": 2**70}}).encode())
+    assert [row["meta"]["id"] for row in topic.rows()] == ["1", str(2**70)]
+    topic.send(number, b'{"meta": {"id": 1}, "all": 5}')
+    with pytest.raises(sl.KafkaError, match="not a list"):
+        topic.rows()
+
+
+def test_an_object_with_thousands_of_names_is_text(topic: Subject) -> None:
+    schema = {"type": "object", "properties": {"seen": {"type": "object", "properties": {"all": {"type": "integer"}}}}}
+    values = [{f"user{row}-{n}": n for n in range(70)} for row in range(30)]
+    topic.send(topic.register(schema, "JSON"), *(json.dumps({"seen": value}).encode() for value in values))
+    assert [json.loads(row["seen"]) for row in topic.rows()] == values
+
+
+def test_a_message_after_a_map_keeps_its_index(topic: Subject) -> None:
+    file = descriptor_pb2.FileDescriptorProto(name="order.proto", syntax="proto3")
+    order = file.message_type.add(name="Order")
+    entry = order.nested_type.add(name="TagsEntry", options={"map_entry": True})
+    entry.field.add(name="key", number=1, type="TYPE_STRING", label="LABEL_OPTIONAL")
+    entry.field.add(name="value", number=2, type="TYPE_STRING", label="LABEL_OPTIONAL")
+    order.field.add(name="tags", number=1, type="TYPE_MESSAGE", type_name=".Order.TagsEntry", label="LABEL_REPEATED")
+    for name in ("Paid", "Refunded"):
+        order.nested_type.add(name=name).field.add(
+            name=name.lower(), number=1, type="TYPE_INT64", label="LABEL_OPTIONAL"
+        )
+    number = topic.register(base64.b64encode(file.SerializeToString()).decode(), "PROTOBUF")
+    topic.send(number, b"\4\0\2\x08\5", b"\0" + topic.message("Order")(tags={"a": "b"}).SerializeToString())
+    assert topic.rows(columns=["paid", "tags"]) == [{"paid": 5, "tags": None}, {"paid": None, "tags": [("a", "b")]}]
+
+
+@pytest.mark.parametrize("as_descriptor", [False, True])
+def test_editions_decide_about_presence(topic: Subject, as_descriptor: bool) -> None:
+    text = """edition = "2023"; option features.field_presence = IMPLICIT;
+        message Stock { int32 left = 1; int32 sold = 2 [features.field_presence = EXPLICIT]; }"""
+    number = topic.register(text, "PROTOBUF")
+    if as_descriptor:
+        number = topic.register(topic.latest("?format=serialized")["schema"], "PROTOBUF", f"other-{topic.name}")
+    topic.send(number, b"\0")
+    assert topic.rows() == [{"left": 0, "sold": None}]
+
+
+def test_timestamps_have_the_finest_unit_that_holds_them(topic: Subject) -> None:
+    number = topic.register(PROTO3 + "message Offer { google.protobuf.Timestamp until = 1; }", "PROTOBUF")
+    offer = topic.message("Offer")
+    topic.send(number, b"\0" + offer(until={"seconds": 253402300799}).SerializeToString())
+    never = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+    assert topic.rows() == [{"until": never}] == [topic.messages()[0].decode()]
+    topic.send(number, b"\0" + offer(until={"nanos": 1}).SerializeToString())
+    assert [row["until"] for row in topic.rows()] == ["9999-12-31T23:59:59.000Z", "1970-01-01T00:00:00.000000001Z"]
+
+
+@pytest.mark.parametrize(
+    ("old", "then", "data", "expected"),
+    [
+        ("int32", "State", b"\x08\1", ["1", "DONE"]),
+        ("int64", "uint64", b"\x08" + b"\xff" * 9 + b"\1", [-1, 2**64 - 1]),
+        ("bool", "int32", b"\x08\1", [1, 1]),
+        ("string", "repeated string", b"\n\1a\n\1b", [["b"], ["a", "b"]]),
+        ("string", "bytes", b"\n\1a", [b"a", b"a"]),
+    ],
+)
+def test_compatible_protobuf_versions_are_one_column(
+    topic: Subject, old: str, then: str, data: bytes, expected: Any
+) -> None:
+    for kind in (old, then):
+        text = PROTO3 + f"message Row {{ {kind} x = 1; }} enum State {{ NEW = 0; DONE = 1; }}"
+        topic.send(topic.register(text, "PROTOBUF"), b"\0" + data)
+    assert [row["x"] for row in topic.rows()] == expected
+
+
+def test_two_messages_may_have_one_name_for_different_types(topic: Subject) -> None:
+    number = topic.register(PROTO3 + "message A { double x = 1; } message B { map<int32, bool> x = 1; }", "PROTOBUF")
+    topic.send(number, b"\0", b"\2\2" + topic.message("B")(x={0: False}).SerializeToString())
+    assert topic.rows() == [{"x": "0.0"}, {"x": '{"0":false}'}]
+
+
+def test_pieces_oneofs_and_extensions_are_read_as_by_protobuf(topic: Subject) -> None:
+    text = """syntax = "proto2";
+        message Row { oneof paid { int32 cash = 1; int32 card = 2; } optional To to = 3; extensions 9 to 10; }
+        message To { optional int32 a = 1; optional int32 b = 2; }
+        extend Row { optional group Extra = 9 { optional int32 x = 1; } }"""
+    topic.send(topic.register(text, "PROTOBUF"), b"\0\x08\1\x10\2\x1a\2\x08\3\x1a\2\x10\4\x4b\x08\5\x4c")
+    assert topic.rows() == [{"cash": None, "card": 2, "to": {"a": 3, "b": 4}, "[extra]": {"x": 5}}]
+
+
+def change(after: Any, op: str = "c", **more: Any) -> dict[str, Any]:
+    """Return a change of Debezium."""
+    return {"before": None, "after": after, "op": op, "source": {"ts_ms": 0}, **more}
+
+
+def test_changes_with_schemas_and_no_registry_are_no_rows_of_nulls(topic: Subject) -> None:
+    topic.send_avro(record("Envelope", after=record("Row", id="int"), op="string"), change({"id": 1}))
+    with sl.connect(topic.cluster.bootstrap_servers) as client, pytest.raises(sl.KafkaError, match="schema_registry="):
+        client.topic(topic.topic).scan(value="debezium", errors="null")
+
+
+CONNECT = [
+    ("price", "bytes", "org.apache.kafka.connect.data.Decimal", "BAg=", Decimal("10.32")),
+    ("day", "int32", "io.debezium.time.Date", 19723, date(2024, 1, 1)),
+    ("at", "int64", "io.debezium.time.MicroTimestamp", 1704067200000001, datetime(2024, 1, 1, 0, 0, 0, 1)),
+    ("opens", "int64", "io.debezium.time.MicroTime", 3_600_000_001, time(1, 0, 0, 1)),
+    ("raw", "bytes", None, "AP8=", b"\0\xff"),
+    ("ratio", "double", None, "Infinity", float("inf")),
+]
+
+
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_changes_in_json_have_the_types_of_their_schema(topic: Subject, is_registered: bool) -> None:
+    payload = change({name: sent for name, _, _, sent, _ in CONNECT})
+    if is_registered:
+        kinds = {
+            name: {"title": title, "connect.type": kind, "connect.parameters": {"scale": "2"}}
+            for name, kind, title, *_ in CONNECT
+        }
+        row = {"oneOf": [{"type": "null"}, {"type": "object", "properties": kinds}]}
+        schema = {"type": "object", "properties": {"before": row, "after": row, "op": {"type": "string"}}}
+        topic.send(topic.register(schema, "JSON"), json.dumps(payload).encode(), b"null")
+    else:
+        fields = [
+            {"field": name, "type": kind, "name": title, "parameters": {"scale": "2"}}
+            for name, kind, title, *_ in CONNECT
+        ]
+        schema = {"type": "struct", "fields": [{"field": "after", "type": "struct", "fields": fields}]}
+        topic.send_json({"schema": schema, "payload": payload}, {"schema": None, "payload": None})
+    row, tombstone = topic.rows("debezium")
+    assert row == {
+        **{name: read for name, *_, read in CONNECT},
+        "op": "c",
+        "source_time": datetime(1970, 1, 1, tzinfo=UTC),
+    }
+    assert set(tombstone.values()) == {None}
+
+
+@pytest.mark.parametrize("in_avro", [False, True])
+def test_documents_of_mongodb_are_rows(topic: Subject, in_avro: bool) -> None:
+    changes = [change('{"_id": {"$oid": "ab"}, "n": 0.1}', patch=None), change(None, "u", patch='{"$set": {"n": 2}}')]
+    if in_avro:
+        text = ["null", "string"]
+        schema = record("Envelope", before=text, after=text, patch=text, op=text, source=record("Source", ts_ms="long"))
+        topic.send(topic.register(schema), *(avro(schema, one) for one in changes))
+    else:
+        topic.send_json(*changes)
+    assert topic.rows("debezium", columns=["_id", "n", "patch", "op"]) == [
+        {"_id": {"$oid": "ab"}, "n": 0.1, "patch": None, "op": "c"},
+        {"_id": None, "n": None, "patch": '{"$set": {"n": 2}}', "op": "u"},
+    ]
+
+
+@pytest.mark.parametrize("in_avro", [False, True])
+def test_a_column_called_op_is_not_the_operation(topic: Subject, in_avro: bool) -> None:
+    changes = [change({"op": "own"}), change(None, "t")]
+    if in_avro:
+        source = ["null", record("Source", ts_ms=["null", "long"])]
+        topic.send_avro(
+            record("Envelope", after=["null", record("Row", op="string")], op="string", source=source), *changes
+        )
+    else:
+        topic.send_json(*changes)
+    assert [(row["op"], row["debezium.op"], row["source_time"].year) for row in topic.rows("debezium")] == [
+        ("own", "c", 1970),
+        (None, "t", 1970),
+    ]
+    assert topic.rows("debezium", columns=["op"]) == [{"op": "own"}, {"op": None}]

@@ -1,0 +1,173 @@
+"""The client of schema registries, against servers that fail, redirect, want tokens or are behind a proxy."""
+
+from __future__ import annotations
+
+import base64
+import json
+import select
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.schemas import record
+
+ROW = {"schema": json.dumps(record("my-shop.Row", n=("long", None)))}
+MISSING = (404, {"error_code": 40401, "message": "no such subject"})
+Answer = Callable[[BaseHTTPRequestHandler], tuple[Any, ...]]
+Serve = Callable[[Answer], str]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[sl.Cluster]:
+    """A broker whose topic `rows` has one value of schema 1."""
+    with sl.Cluster() as cluster:
+        with cluster.producer() as producer:
+            producer.send("rows", b"\0\0\0\0\1\x0e")
+        yield cluster
+
+
+@pytest.fixture
+def serve() -> Iterator[Serve]:
+    """Start servers. Their function returns the status, the content and any headers, or nothing if it has responded."""
+    servers = []
+
+    def start(answer: Answer) -> str:
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                self.rfile.read(int(self.headers.get("content-length", 0)))
+                if response := answer(self):
+                    status, content, *headers = response
+                    body = content if isinstance(content, bytes) else json.dumps(content).encode()
+                    self.send_response(status)
+                    for header in [*headers, ("content-length", len(body))]:
+                        self.send_header(*header)
+                    self.end_headers()
+                    self.wfile.write(body)
+
+            do_POST = do_CONNECT = do_GET  # noqa: N815
+
+            def log_message(self, *_: Any) -> None:
+                pass
+
+        servers.append(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=servers[-1].serve_forever, args=(0.01,), daemon=True).start()
+        return f"http://127.0.0.1:{servers[-1].server_port}"
+
+    yield start
+    for server in servers:
+        server.shutdown()
+        server.server_close()
+
+
+def registry(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+    """Respond as a registry that has schema 1, whose name and default a new schema must not have."""
+    return (200, ROW) if "/schemas/ids/1" in request.path else MISSING
+
+
+def read(cluster: sl.Cluster, url: str, **settings: Any) -> list[Any]:
+    """Return the values of the topic; records that cannot be read are null."""
+    settings = {"url": url, "retries.wait.ms": 1, **{key.replace("_", "."): value for key, value in settings.items()}}
+    with sl.connect(cluster.bootstrap_servers, schema_registry=settings) as client:
+        return list(client.topic("rows").scan(value="schema", errors="null").to_pyarrow()["n"].to_pylist())
+
+
+@pytest.mark.parametrize(
+    ("response", "reason"),
+    [
+        ((500, {"error_code": 50001, "message": "the store is not initialized"}), "not initialized"),
+        ((401, b""), "requires a login"),
+        ((404, b"<html>"), "address of a registry"),
+    ],
+)
+def test_a_registry_that_fails_for_a_reference_ends_the_scan(
+    cluster: sl.Cluster, serve: Serve, response: Any, reason: str
+) -> None:
+    order = {
+        "schema": json.dumps(record("Order", n="Money")),
+        "references": [{"name": "Money", "subject": "money", "version": 1}],
+    }
+    url = serve(lambda request: (200, order) if "/schemas/ids/1" in request.path else response)
+    with pytest.raises(sl.KafkaError, match=reason):
+        read(cluster, url)
+
+
+def test_interim_responses_and_redirects_are_passed(cluster: sl.Cluster, serve: Serve) -> None:
+    def other(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+        request.wfile.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
+        return (403, b"") if "authorization" in request.headers else registry(request)
+
+    target = serve(other)
+    url = serve(lambda request: (307, b"", ("location", target + request.path)))
+    assert read(cluster, url, basic_auth_user_info="only:for the first server") == [7]
+
+
+def test_a_request_is_repeated_as_often_as_the_settings_say(cluster: sl.Cluster, serve: Serve) -> None:
+    busy = [(429, b"", ("retry-after", 3600))] * 8
+    url = serve(lambda request: busy.pop() if busy else registry(request))
+    with pytest.raises(sl.KafkaError, match="429"):
+        read(cluster, url, max_retries=1, retries_max_wait_ms=1)
+    assert len(busy) == 6
+    assert read(cluster, url, max_retries=6, retries_max_wait_ms=1) == [7]
+
+
+def test_tokens_come_from_an_oauth_server(cluster: sl.Cluster, serve: Serve) -> None:
+    clients = []
+
+    def issue(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+        clients.append(base64.b64decode(request.headers["authorization"].split()[1]))
+        return 200, {"access_token": "issued", "expires_in": 3600}
+
+    url = serve(
+        lambda request: registry(request) if request.headers["authorization"] == "Bearer issued" else (401, b"")
+    )
+    oauth = {
+        "credentials_source": "OAUTHBEARER",
+        "issuer_endpoint_url": serve(issue),
+        "client_id": "me",
+        "client_secret": "s",
+    }
+    assert read(cluster, url, **{f"bearer_auth_{key}": value for key, value in oauth.items()}) == [7]
+    assert clients == [b"me:s"]
+
+
+def test_requests_go_through_the_proxy(cluster: sl.Cluster, serve: Serve) -> None:
+    url, seen = serve(lambda _: (403, b"")), set()
+
+    def proxy(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+        seen.add((request.path.startswith(url), request.headers["proxy-authorization"]))
+        return registry(request)
+
+    assert read(cluster, url, proxy=serve(proxy).replace("//", "//u:p@")) == [7]
+    assert seen == {(True, "Basic dTpw")}
+
+
+def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
+    tunnels = []
+
+    def proxy(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+        tunnels.append(request.command)
+        host, port = request.path.rsplit(":", 1)
+        with socket.create_connection((host, int(port))) as far:
+            request.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            ends = {far: request.connection, request.connection: far}
+            while data := (ready := select.select(list(ends), [], [])[0][0]).recv(65536):
+                ends[ready].sendall(data)
+        return ()
+
+    with sl.Cluster(schema_registry=True, tls=True) as cluster, cluster.producer() as producer:
+        producer.send_table("rows", pa.table({"n": [7]}), value_format="avro")
+        settings = {"url": cluster.schema_registry_url, "proxy": serve(proxy)}
+        with sl.connect(config=cluster.client_config(), schema_registry=settings) as client:
+            assert client.topic("rows").scan(value="schema").to_pyarrow()["n"].to_pylist() == [7]
+    assert set(tunnels) == {"CONNECT"}
+
+
+def test_a_key_that_is_not_known_is_named(cluster: sl.Cluster, serve: Serve) -> None:
+    with pytest.warns(UserWarning, match=r"no key max\.retry.*max\.retries"):
+        assert read(cluster, serve(registry), max_retry=1) == [7]

@@ -1,0 +1,159 @@
+"""`send_table` uses a topic's schema if the values fit, and a new version only adds to it."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable, Iterator
+from datetime import datetime, time, timedelta, timezone
+from decimal import Decimal
+from typing import Any
+
+import fastavro
+import jsonschema
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.schemas import Subject, logical, record
+
+UTC = timezone.utc
+MOMENT = datetime(2024, 1, 1, 12, tzinfo=UTC)
+MILLIS = logical("long", "timestamp-millis")
+PRICE = logical("bytes", "decimal", precision=4, scale=2)
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[Callable[[], Subject]]:
+    """Create topics in a cluster with a registry."""
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        yield lambda: Subject(cluster, producer)
+
+
+@pytest.fixture
+def topic(new: Callable[[], Subject]) -> Subject:
+    """A new topic."""
+    return new()
+
+
+def send(topic: Subject, form: str, value: Any = None, /, **columns: Any) -> list[str]:
+    """Send columns, and return the errors of the rows that failed."""
+    options = {} if value is None else {"value": value}
+    sent = topic.producer.send_table(topic.topic, pa.table(columns), value_format=form, **options)
+    return [str(error) for _, error in sent.failed]
+
+
+def by_fastavro(topic: Subject) -> list[Any]:
+    """Return the values as fastavro reads them with the latest version."""
+    schema = fastavro.parse_schema(json.loads(topic.latest()["schema"]))
+    return [fastavro.schemaless_reader(io.BytesIO(message.value[5:]), schema) for message in topic.messages()]
+
+
+@pytest.mark.parametrize(
+    ("kind", "values", "read", "problem"),
+    [
+        ("int", [1, 2**31], 1, "does not fit the type int"),
+        ("long", [1.0, 1.5], 1, "is no integer"),
+        ("float", [9.5, 1 / 3], 9.5, "more digits than the type float"),
+        ("double", [1, 2**53 + 1], 1.0, "more digits"),
+        (MILLIS, [MOMENT, MOMENT.replace(microsecond=1)], MOMENT, "more digits than the unit"),
+        (MILLIS, [MOMENT.replace(tzinfo=None), None], MOMENT, "cannot be"),
+        (logical("long", "time-micros"), pa.array([1000, 1001], pa.time64("ns")), time(microsecond=1), "more digits"),
+        (PRICE, [Decimal("1.500"), Decimal("1.501")], Decimal("1.50"), "2 of them after the point"),
+        (PRICE, [9.99, 100.0], Decimal("9.99"), "decimal of 4 digits"),
+        (["int", "string"], ["a", None], "a", "cannot be"),
+        (["int", "string"], [{"int": 1, "string": None}, {"int": 1, "string": "a"}], 1, "two branches"),
+    ],
+)
+def test_a_value_that_fits_is_written_and_another_fails(
+    topic: Subject, kind: Any, values: Any, read: Any, problem: str
+) -> None:
+    topic.register(record("Row", x=kind, tags=({"type": "array", "items": "bytes"}, ["\xff"]), note=["null", "string"]))
+    [error] = send(topic, "avro", x=values)
+    assert problem in error
+    assert (topic.latest()["version"], by_fastavro(topic)) == (1, [{"x": read, "tags": [b"\xff"], "note": None}])
+
+
+def test_a_frame_does_not_drop_or_reinterpret_a_field(topic: Subject) -> None:
+    topic.register(record("Row", name="string", at=("long", 0)))
+    with pytest.raises(ValueError, match=r'field "name" of Row has no column'):
+        send(topic, "avro", nmae=["a"])
+    with pytest.raises(ValueError, match="the schema has long"):
+        send(topic, "avro", name=["a"], at=[MOMENT])
+    assert topic.latest()["version"] == 1
+
+
+def test_a_new_avro_version_keeps_everything(topic: Subject) -> None:
+    topic.register({"type": "enum", "name": "State", "symbols": ["NEW"]}, subject="state")
+    old = {**record("Row", state="State", to=["null", record("To", city="string")], note=("string", "")), "doc": "Rows"}
+    references = [{"name": "State", "subject": "state", "version": 1}]
+    topic.register(old, references=references)
+    assert send(topic, "avro", state=["NEW"], to=[{"city": "Oslo", "floor": 2}], added=[1]) == []
+    new = json.loads(topic.latest()["schema"])
+    assert (new["fields"].pop()["name"], new["fields"][1]["type"][1]["fields"].pop()["name"]) == ("added", "floor")
+    assert (new, topic.latest()["references"]) == (old, references)
+    assert topic.rows() == [{"state": "NEW", "to": {"city": "Oslo", "floor": 2}, "note": "", "added": 1}]
+
+
+def test_a_frame_is_one_of_several_events(topic: Subject) -> None:
+    topic.register([record("Placed", item="string"), record("Paid", method="string")])
+    assert send(topic, "avro", method=["card"]) == send(topic, "avro", Placed=[{"item": "lamp"}]) == []
+    assert (topic.latest()["version"], by_fastavro(topic)) == (1, [{"method": "card"}, {"item": "lamp"}])
+
+
+def test_null_alone_is_a_record_without_a_value(topic: Subject) -> None:
+    assert send(topic, "avro", "raw", raw=[b"", None]) == []
+    assert topic.rows() == [{"value": b""}, {"value": None}]
+
+
+def test_times_without_a_zone_are_utc_in_protobuf(topic: Subject) -> None:
+    frame = pl.DataFrame({"at": [MOMENT.replace(tzinfo=None)]})
+    topic.producer.send_table(topic.topic, frame, value_format="protobuf")
+    assert topic.rows() == [{"at": MOMENT}]
+
+
+def test_a_new_protobuf_version_keeps_everything(topic: Subject) -> None:
+    topic.register('syntax = "proto3"; enum State { NEW = 0; }', "PROTOBUF", "state.proto")
+    text = """syntax = "proto3"; import "state.proto"; message To { string city = 1; }
+        message Row { State state = 1; int32 id = 2; To to = 3; oneof paid { float cash = 4; string card = 5; } }"""
+    topic.register(text, "PROTOBUF", references=[{"name": "state.proto", "subject": "state.proto", "version": 1}])
+    errors = send(topic, "protobuf", id=[1, 2**31, 3], cash=[0.5, None, 1.0], card=[None, None, "visa"])
+    assert ("does not fit the type int32" in errors[0], "of the same oneof" in errors[1]) == (True, True)
+    assert topic.latest()["version"] == 1
+    assert send(topic, "protobuf", state=["NEW"], to=[{"city": "Oslo", "floor": 2}], added=[1]) == []
+    assert topic.rows(columns=["id", "cash", "to", "added"]) == [
+        {"id": 1, "cash": 0.5, "to": None, "added": None},
+        {"id": 0, "cash": None, "to": {"city": "Oslo", "floor": 2}, "added": 1},
+    ]
+
+
+def test_types_that_json_lacks_are_read_back(topic: Subject) -> None:
+    times = {
+        "at": MOMENT,
+        "local": datetime(2024, 1, 1),
+        "day": MOMENT.date(),
+        "time": time(1),
+        "span": timedelta(1, 2, 3),
+    }
+    row = {**times, "raw": [b"\xff"], "price": Decimal("0.1234567890123456789")}
+    assert send(topic, "json-schema", **{name: [value] for name, value in row.items()}) == []
+    assert topic.rows() == [row]
+    assert send(topic, "json-schema", price=[Decimal("1e-20")]) == []
+    assert [Decimal(found["price"]) for found in topic.rows()] == [row["price"], Decimal("1e-20")]
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_rows_are_checked_against_a_json_schema(topic: Subject, is_open: bool) -> None:
+    properties = {"id": {"type": "integer", "minimum": 1}, "note": {"type": "string", "description": "kept"}}
+    old = {"type": "object", "properties": properties, "required": ["id"], "additionalProperties": is_open}
+    topic.register(old, "JSON")
+    errors = send(topic, "json-schema", id=[1, 0, None], note=[None, "a", "b"], added=[True] * 3)
+    assert ('does not fit "minimum"' in errors[0], 'does not fit "required"' in errors[1]) == (True, True)
+    new = json.loads(topic.latest()["schema"])
+    [value] = [json.loads(message.value[5:]) for message in topic.messages()]
+    jsonschema.validate(value, new)
+    new["properties"].pop("added", None)
+    assert (value, new, topic.latest()["version"]) == ({"id": 1, "added": True}, old, 1 if is_open else 2)
+    with pytest.raises(ValueError, match='property "id" is required'):
+        send(topic, "json-schema", note=["a"])

@@ -1,0 +1,148 @@
+"""No schema ends or blocks the registry, no value takes all memory, and the registry keeps what records need."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from google.protobuf import descriptor_pb2
+
+import strandline as sl
+from support.schemas import Subject, record
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[Callable[[], Subject]]:
+    """Create topics in a cluster with a registry."""
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        yield lambda: Subject(cluster, producer)
+
+
+@pytest.fixture
+def topic(new: Callable[[], Subject]) -> Subject:
+    """A new topic."""
+    return new()
+
+
+def doubled(levels: int, first: dict[str, Any], *default: Any) -> dict[str, Any]:
+    """Return an Avro record in which each type has the one before twice."""
+    for level in range(1, levels):
+        first = record(f"T{level}", a=(first, *default), b=(f"T{level - 1}", *default))
+    return first
+
+
+def test_deep_groups_are_refused(topic: Subject) -> None:
+    text = 'syntax = "proto2";' + "extend A { optional group G = 1 {" * 5000 + "}}" * 5000
+    assert "more than 32 deep" in topic.post(text, "PROTOBUF")["message"]
+
+
+def test_a_long_chain_of_imported_messages_is_compared(topic: Subject) -> None:
+    chain = "".join(f"message M{level} {{ M{level + 1} next = 1; }}" for level in range(3000))
+    responses = []
+    for kind in ("int32", "string"):
+        topic.register(f'syntax = "proto3"; {chain} message M3000 {{ {kind} end = 1; }}', "PROTOBUF", kind)
+        references = [{"name": "chain.proto", "subject": kind, "version": 1}]
+        text = 'syntax = "proto3"; import "chain.proto"; message A { M0 first = 1; }'
+        responses.append(topic.post(text, "PROTOBUF", references=references))
+    assert "field end is string" in responses[1]["message"]
+    topic.send(responses[0]["id"], b"\0\n\0")
+    assert topic.rows() == [{"first": {"next": None}}]
+    assert topic.scan().to_polars().height == 1
+
+
+def test_a_long_chain_of_avro_records_is_refused(topic: Subject) -> None:
+    chain = [record("T0"), *(record(f"T{level}", a=f"T{level - 1}") for level in range(1, 3000))]
+    topic.register(chain, subject="chain")
+    response = topic.post(record("Row", a="T2999"), references=[{"name": "T0", "subject": "chain", "version": 1}])
+    assert "nested more than 100 deep" in response["message"]
+
+
+def test_schemas_that_multiply_are_answered(new: Callable[[], Subject]) -> None:
+    new().register(doubled(40, record("T0", x=("int", 0)), {}))
+    topic = new()
+    for kind in ("integer", "string"):
+        parts: dict[str, Any] = {"d0": {"type": kind}}
+        for level in range(1, 40):
+            before = {"$ref": f"#/definitions/d{level - 1}"}
+            parts[f"d{level}"] = {"anyOf": [before, {"allOf": [before]}]}
+        response = topic.post({"$ref": "#/definitions/d39", "definitions": parts}, "JSON")
+    assert "too complex to compare" in response["message"]
+
+
+def test_a_value_that_multiplies_is_an_error(topic: Subject) -> None:
+    topic.send(topic.register(doubled(40, record("T0"))), b"")
+    with pytest.raises(sl.KafkaError, match="more than 4 MiB"):
+        topic.rows()
+
+
+def test_nulls_of_a_large_fixed_type_take_no_memory(topic: Subject) -> None:
+    topic.send_avro(record("Row", a=["null", {"type": "fixed", "name": "Large", "size": 2**28}]), {"a": None})
+    assert topic.scan().to_pyarrow().nbytes < 1000
+
+
+def test_messages_that_all_contain_each_other_have_few_columns(topic: Subject) -> None:
+    fields = "".join(f"M{n} m{n} = {n + 1};" for n in range(7))
+    topic.send(
+        topic.register('syntax = "proto3";' + "".join(f"message M{n} {{ {fields} }}" for n in range(7)), "PROTOBUF"),
+        b"\0",
+    )
+    assert topic.scan().to_pyarrow().nbytes < 5000
+
+
+def test_comments_and_defaults_that_other_parsers_take_are_taken(new: Callable[[], Subject]) -> None:
+    new().register('syntax = "proto3"; /*/ a note */ message A {}', "PROTOBUF")
+    fields = (
+        '{"name": "a", "doc": "//", "type": "float", "default": "NaN"}, {"name": "b", "type": "double", "default": NaN}'
+    )
+    new().register('/* a note */ {"type": "record", "name": "R", // another\n "fields": [' + fields + "]}")
+
+
+def test_only_new_schemas_must_have_valid_defaults(topic: Subject) -> None:
+    schema = record("my-shop.Row", id=("long", None))
+    assert topic.post(schema)["error_code"] == 42201
+    topic.ask("PUT", f"/mode/{topic.name}", mode="IMPORT")
+    topic.send(topic.register(schema, id=90_000), b"\n")
+    assert topic.rows() == [{"id": 5}]
+
+
+def test_a_subject_that_others_refer_to_is_not_deleted(new: Callable[[], Subject]) -> None:
+    address, customers = new(), new()
+    address.register(record("Address", city="string"))
+    customers.register(
+        record("Customer", home="Address"), references=[{"name": "Address", "subject": address.name, "version": 1}]
+    )
+    assert address.ask("DELETE", f"/subjects/{address.name}")["error_code"] == 42206
+    assert [topic.ask("DELETE", f"/subjects/{topic.name}") for topic in (customers, address)] == [[1], [1]]
+    # Records of the deleted version can still be read.
+    assert address.ask("DELETE", f"/subjects/{address.name}?permanent=true")["error_code"] == 42206
+    assert [topic.ask("DELETE", f"/subjects/{topic.name}?permanent=true") for topic in (customers, address)] == [
+        [1],
+        [1],
+    ]
+
+
+def test_a_changed_option_is_a_new_version(topic: Subject) -> None:
+    text = (
+        'syntax = "proto3"; import "confluent/meta.proto"; message User { string mail = 1 [(confluent.field_meta)%s]; }'
+    )
+    ids = [
+        topic.register(text % option, "PROTOBUF")
+        for option in ('.tags = "PUBLIC"', '.tags = "PII"', '= {tags: ["PII"]}')
+    ]
+    assert ids[0] != ids[1] == ids[2]
+    file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(topic.latest("?format=serialized")["schema"]))
+    file.message_type[0].field[0].options.MergeFromString(b"\x82\x44\x08\x1a\x06SECRET")
+    topic.register(base64.b64encode(file.SerializeToString()).decode(), "PROTOBUF")
+    assert (topic.latest()["version"], "SECRET" in topic.latest()["schema"]) == (3, True)
+
+
+def test_groups_keep_their_place_among_messages(topic: Subject) -> None:
+    text = """syntax = "proto2";
+        message A { message First {} optional group Second = 1 {} message Third {} extensions 5; }
+        extend A { optional group B = 5 {} } message C {}"""
+    topic.register(text, "PROTOBUF")
+    file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(topic.latest("?format=serialized")["schema"]))
+    assert [message.name for message in file.message_type] == ["A", "B", "C"]
+    assert [message.name for message in file.message_type[0].nested_type] == ["First", "Second", "Third"]

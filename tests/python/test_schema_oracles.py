@@ -1,0 +1,281 @@
+"""Random schemas and values, held against fastavro, google.protobuf and Python's `json`."""
+
+from __future__ import annotations
+
+import base64
+import copy
+import io
+import itertools
+import json
+import random
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Any
+
+import fastavro
+import pytest
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.descriptor import FieldDescriptor
+
+import strandline as sl
+from support.random_json import plain, random_object
+from support.schemas import Subject, avro, logical, record, seeds
+
+EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[Callable[[], Subject]]:
+    """Create topics in a cluster with a registry."""
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        yield lambda: Subject(cluster, producer)
+
+
+@pytest.fixture
+def topic(new: Callable[[], Subject]) -> Subject:
+    """A new topic."""
+    return new()
+
+
+#: Avro types without parts, each with a function that makes a value.
+SIMPLE: list[tuple[Any, Callable[[random.Random], Any]]] = [
+    ("int", lambda dice: dice.randint(-(2**31), 2**31 - 1)),
+    ("long", lambda dice: dice.choice([0, 2**63 - 1, -(2**63)])),
+    ("float", lambda dice: dice.randint(-1000, 1000) / 8),
+    ("double", lambda dice: dice.uniform(-1e300, 1e300)),
+    ("boolean", lambda dice: dice.random() < 0.5),
+    ("string", lambda dice: dice.choice(["", "1", '"ä漢"'])),
+    ("bytes", lambda dice: dice.randbytes(dice.randrange(3))),
+    (logical("int", "date"), lambda dice: date.fromordinal(dice.randint(1, 3_000_000))),
+    (logical("long", "timestamp-micros"), lambda dice: EPOCH + timedelta(microseconds=dice.randint(0, 2**51))),
+    (logical("bytes", "decimal", precision=64, scale=3), lambda dice: Decimal(dice.randint(-(10**20), 10**20)) / 1000),
+]
+
+
+def word(kind: Any) -> str:
+    """Return the name of a type in a union."""
+    return str(kind.get("name", kind["type"]) if isinstance(kind, dict) else kind)
+
+
+def avro_type(dice: random.Random, depth: int, names: Iterator[int], is_branch: bool = False) -> Any:
+    """Return a random Avro type."""
+    match dice.randrange(8 if depth else 3):
+        case 3:
+            return {"type": "enum", "name": f"E{next(names)}", "symbols": ["A", "B"]}
+        case 4:
+            return {"type": "array", "items": avro_type(dice, depth - 1, names)}
+        case 5:
+            return {"type": "map", "values": avro_type(dice, depth - 1, names)}
+        case 6:
+            return record(f"R{next(names)}", **{f"f{next(names)}": avro_type(dice, depth - 1, names) for _ in range(2)})
+        case 7 if not is_branch:
+            branches = ["null", *(avro_type(dice, depth - 1, names, True) for _ in range(dice.randint(1, 3)))]
+            return list({word(kind): kind for kind in dice.sample(branches, dice.randint(2, len(branches)))}.values())
+    return dice.choice(SIMPLE)[0]
+
+
+def evolved(dice: random.Random, kind: Any, names: Iterator[int]) -> Any:
+    """Return a type that reads the values of this one."""
+    if isinstance(kind, list):
+        return [evolved(dice, branch, names) if word(branch).startswith("R") else branch for branch in kind]
+    if word(kind).startswith("R"):
+        fields = {field["name"]: evolved(dice, field["type"], names) for field in kind["fields"]}
+        for name in [name for name, inner in fields.items() if not isinstance(inner, list) and dice.random() < 0.2]:
+            fields[name] = [fields[name], dice.choice(["null", record(f"R{next(names)}", x="int")])]
+        added = {f"f{next(names)}": (["null", avro_type(dice, 1, names, True)], None) for _ in range(dice.randrange(2))}
+        return record(kind["name"], **fields, **added)
+    if word(kind) in ("array", "map"):
+        return {key: evolved(dice, inner, names) if key != "type" else inner for key, inner in kind.items()}
+    return kind
+
+
+def avro_value(dice: random.Random, kind: Any) -> Any:
+    """Return a value for fastavro; that of a union is a pair with the name of its branch."""
+    if isinstance(kind, list):
+        branch = dice.choice(kind)
+        return None if branch == "null" else (word(branch), avro_value(dice, branch))
+    match kind:
+        case {"fields": fields}:
+            return {field["name"]: avro_value(dice, field["type"]) for field in fields}
+        case {"items": items}:
+            return [avro_value(dice, items) for _ in range(dice.randrange(3))]
+        case {"values": values}:
+            return {f"k{n}": avro_value(dice, values) for n in range(dice.randrange(3))}
+        case {"symbols": symbols}:
+            return dice.choice(symbols)
+    return next(make for known, make in SIMPLE if known == kind)(dice)
+
+
+def avro_bytes(kind: Any, value: Any) -> bytes:
+    """Return a value as fastavro writes its parts. It finds the branches of logical types only by their values."""
+    match kind:
+        case [*branches]:
+            name, own = value or ("null", None)
+            index = [word(branch) for branch in branches].index(name)
+            return avro("long", index) + avro_bytes(branches[index], own)
+        case {"fields": fields}:
+            return b"".join(avro_bytes(field["type"], value[field["name"]]) for field in fields)
+        case {"items": items}:
+            return b"".join(b"\2" + avro_bytes(items, item) for item in value) + b"\0"
+        case {"values": values}:
+            return (
+                b"".join(b"\2" + avro("string", key) + avro_bytes(values, item) for key, item in value.items()) + b"\0"
+            )
+    return avro(kind, value)
+
+
+def without_branches(kind: Any, cell: Any) -> Any:
+    """Return a cell of a scan as fastavro returns the value of this type."""
+    match kind:
+        case _ if cell is None:
+            return None
+        case [*branches] if len(others := [branch for branch in branches if branch != "null"]) == 1:
+            return without_branches(others[0], cell)
+        case [*branches]:
+            [(name, own)] = [(name, own) for name, own in cell.items() if own is not None]
+            return without_branches(next(branch for branch in branches if word(branch) == name), own)
+        case {"fields": fields}:
+            return {field["name"]: without_branches(field["type"], cell[field["name"]]) for field in fields}
+        case {"items": items}:
+            return [without_branches(items, item) for item in cell]
+        case {"values": values}:
+            return {key: without_branches(values, item) for key, item in cell}
+    return cell
+
+
+@pytest.mark.parametrize("seed", seeds(25))
+def test_versions_of_avro_are_read_and_written_as_by_fastavro(new: Callable[[], Subject], seed: int) -> None:
+    dice, names, topic = random.Random(seed), itertools.count(), new()
+    schema, expected = record("Row", **{f"c{n}": avro_type(dice, 3, names) for n in range(4)}), []
+    for _ in range(3):
+        schema = evolved(dice, schema, names)
+        values = [avro_bytes(schema, avro_value(dice, schema)) for _ in range(5)]
+        topic.send(topic.register(schema), *values)
+        expected += [plain(fastavro.schemaless_reader(io.BytesIO(value), schema)) for value in values]
+    assert [plain(without_branches(schema, row)) for row in topic.rows()] == expected
+    other = new()
+    other.register(schema)
+    table = topic.scan(columns=[field["name"] for field in schema["fields"]]).to_pyarrow()
+    assert topic.producer.send_table(other.topic, table, value_format="avro").failed == []
+    written = [fastavro.schemaless_reader(io.BytesIO(message.value[5:]), schema) for message in other.messages()]
+    assert (plain(written), other.latest()["version"]) == (expected, 1)
+
+
+SCALARS: dict[int, list[Any]] = {
+    FieldDescriptor.TYPE_DOUBLE: [0.0, 0.1, -1e300],
+    FieldDescriptor.TYPE_FLOAT: [0.0, 0.5],
+    FieldDescriptor.TYPE_INT32: [0, -(2**31)],
+    FieldDescriptor.TYPE_SINT64: [0, -(2**63), 2**63 - 1],
+    FieldDescriptor.TYPE_FIXED64: [0, 2**64 - 1],
+    FieldDescriptor.TYPE_UINT32: [0, 2**32 - 1],
+    FieldDescriptor.TYPE_BOOL: [False, True],
+    FieldDescriptor.TYPE_STRING: ["", "ä漢"],
+    FieldDescriptor.TYPE_BYTES: [b"", b"\xff"],
+}
+
+
+def describe(dice: random.Random, message: Any, scope: str, depth: int) -> None:
+    """Add random fields to the descriptor of a message, with maps and inner messages in any order."""
+    for number in dice.sample(range(1, 400), dice.randint(1, 5)):
+        field = message.field.add(name=f"f{number}", number=number, type=dice.choice(list(SCALARS)), label=1)
+        if depth and dice.random() < 0.4:
+            field.type, field.type_name = FieldDescriptor.TYPE_MESSAGE, f"{scope}.M{number}"
+            describe(dice, message.nested_type.add(name=f"M{number}"), field.type_name, depth - 1)
+        match dice.randrange(5):
+            case 0:
+                field.label = 3
+            case 1:
+                entry = message.nested_type.add(name=f"F{number}Entry", options={"map_entry": True})
+                entry.field.add(name="key", number=1, type=FieldDescriptor.TYPE_INT32, label=1)
+                entry.field.append(copy.copy(field))
+                entry.field[1].name, entry.field[1].number = "value", 2
+                field.type, field.type_name, field.label = FieldDescriptor.TYPE_MESSAGE, f"{scope}.{entry.name}", 3
+            case 2 if not message.oneof_decl or message.field[-2].HasField("oneof_index"):
+                if not message.oneof_decl:
+                    message.oneof_decl.add(name="choice")
+                field.oneof_index = 0
+
+
+def is_map(field: Any) -> bool:
+    """Return whether a field is a map."""
+    return bool(field.message_type and field.message_type.GetOptions().map_entry)
+
+
+def message_value(dice: random.Random, descriptor: Any, keys: Iterator[int]) -> dict[str, Any]:
+    """Return the arguments of a random message."""
+
+    def one(field: Any) -> Any:
+        return message_value(dice, field.message_type, keys) if field.message_type else dice.choice(SCALARS[field.type])
+
+    def whole(field: Any) -> Any:
+        if is_map(field):
+            return {next(keys): one(field.message_type.fields[1])}
+        return [one(field) for _ in range(dice.randrange(3))] if field.is_repeated else one(field)
+
+    return {field.name: whole(field) for field in descriptor.fields if dice.random() < 0.7}
+
+
+def as_row(message: Any) -> Any:
+    """Return a message or a scalar as a scan has it."""
+
+    def cell(field: Any, value: Any) -> Any:
+        if field.is_repeated:
+            return [(key, as_row(value[key])) for key in sorted(value)] if is_map(field) else [*map(as_row, value)]
+        return None if field.has_presence and not message.HasField(field.name) else as_row(value)
+
+    if not hasattr(message, "DESCRIPTOR"):
+        return message
+    return {field.name: cell(field, getattr(message, field.name)) for field in message.DESCRIPTOR.fields}
+
+
+@pytest.mark.parametrize("seed", seeds(25))
+def test_protobuf_is_stored_read_and_written_as_by_google(new: Callable[[], Subject], seed: int) -> None:
+    dice, keys, topic = random.Random(seed), itertools.count(), new()
+    file = descriptor_pb2.FileDescriptorProto(name="default", syntax="proto3")
+    describe(dice, file.message_type.add(name="Row"), ".Row", 2)
+    text = base64.b64encode(file.SerializeToString()).decode()
+    number = topic.register(text, "PROTOBUF")
+    assert (
+        descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(topic.latest("?format=serialized")["schema"]))
+        == file
+    )
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    row = message_factory.GetMessageClass(pool.FindMessageTypeByName("Row"))
+    # Messages one after the other are one message, in which later fields replace or extend earlier ones.
+    pieces = ([row(**message_value(dice, row.DESCRIPTOR, keys)) for _ in range(dice.randint(1, 3))] for _ in range(10))
+    values = [b"".join(piece.SerializeToString() for piece in some) for some in pieces]
+    topic.send(number, *(b"\0" + value for value in values))
+    expected = [as_row(row.FromString(value)) for value in values]
+    assert topic.rows() == expected
+    other = new()
+    other.register(text, "PROTOBUF")
+    table = topic.scan(columns=list(expected[0])).to_pyarrow()
+    assert topic.producer.send_table(other.topic, table, value_format="protobuf").failed == []
+    assert [as_row(row.FromString(message.value[6:])) for message in other.messages()] == expected
+
+
+def holds(cell: Any, value: Any) -> bool:
+    """Return whether a cell has a JSON value. A column of text has values of several types, as JSON."""
+    if isinstance(cell, dict) and isinstance(value, dict):
+        return set(value) <= set(cell) and all(holds(own, value.get(name)) for name, own in cell.items())
+    if isinstance(cell, list) and isinstance(value, list):
+        return len(cell) == len(value) and all(map(holds, cell, value))
+    if isinstance(cell, str) and not isinstance(value, str):
+        cell = json.loads(cell)
+    return bool(cell == value and isinstance(cell, bool) == isinstance(value, bool))
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("form", ["json", "schema", "debezium"])
+def test_json_is_read_as_by_python(topic: Subject, form: str, seed: int) -> None:
+    dice = random.Random(seed)
+    values = [{"x": dice.random() * 1000, "row": random_object(dice, 3)} for _ in range(dice.choice([2, 5, 30]))]
+    if form == "schema":
+        schema = {"type": "object", "properties": {"row": {"type": "object", "properties": {"b": {}}}}}
+        topic.send(topic.register(schema, "JSON"), *(json.dumps(value).encode() for value in values))
+    else:
+        topic.send_json(*(values if form == "json" else ({"after": value, "op": "c"} for value in values)))
+    for row, value in zip(topic.rows(form, columns=["x", "row"]), values, strict=True):
+        assert holds(row, value), (row, value)
