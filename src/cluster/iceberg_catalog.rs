@@ -23,7 +23,8 @@ pub(super) fn refuse(status: u16, sentence: &str) -> Response {
 
 /// Answers a request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
-    respond(&broker.tables().answer(request.method.as_str(), request.uri.path(), client).await)
+    let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
+    respond(&broker.tables().answer(request.method.as_str(), path, client).await)
 }
 
 fn respond(response: &CatalogResponse) -> Response {

@@ -1,6 +1,6 @@
 //! Writes rows to data files in Parquet, one for each partition of the table, and a new one when a file is full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow_array::types::{Int32Type, Int64Type, TimestampMicrosecondType};
@@ -51,6 +51,8 @@ pub struct DataWriter {
     /// The files that are being written, the one with the oldest rows first.
     open: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
     done: Vec<Written>,
+    /// The names that arrays have for columns within others, if they differ.
+    sources: BTreeMap<i32, String>,
 }
 
 impl DataWriter {
@@ -76,7 +78,13 @@ impl DataWriter {
             }
         }
         let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-        DataWriter { arrow: schema.to_arrow(), schema, by, full, options, open: Vec::new(), done: Vec::new() }
+        let (open, done, sources) = (Vec::new(), Vec::new(), BTreeMap::new());
+        DataWriter { arrow: schema.to_arrow(), schema, by, full, options, open, done, sources }
+    }
+
+    /// Returns the same writer for arrays that have these names for columns within others.
+    pub fn with_sources(self, sources: BTreeMap<i32, String>) -> DataWriter {
+        DataWriter { sources, ..self }
     }
 
     /// Writes rows, whose columns are given by their ids. Missing columns are null.
@@ -87,7 +95,7 @@ impl DataWriter {
         let converted =
             self.schema.fields.iter().zip(self.arrow.fields()).map(|(field, arrow)| match columns.get(&field.id) {
                 None => Ok(new_null_array(arrow.data_type(), rows)),
-                Some(column) => conform(column, arrow.data_type()),
+                Some(column) => conform(column, arrow.data_type(), &self.sources),
             });
         let batch = RecordBatch::try_new(self.arrow.clone(), converted.collect::<Result<_, _>>()?)?;
         let time = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
@@ -173,13 +181,25 @@ fn size(writer: &ArrowWriter<Vec<u8>>) -> usize {
     writer.bytes_written() + writer.in_progress_size()
 }
 
-/// Returns an array in another type. The fields of structs are found by their names; missing ones are null.
-fn conform(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+fn id(field: &FieldRef) -> Option<i32> {
+    field.metadata().get(FIELD_ID)?.parse().ok()
+}
+
+/// Returns an array in another type. The fields of structs are found by their ids, or by their names if they have none;
+/// missing ones are null.
+fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -> Result<ArrayRef, ArrowError> {
+    let conform = |array: &ArrayRef, kind: &DataType| conform(array, kind, sources);
     match (kind, array.data_type()) {
         (kind, own) if kind == own => Ok(array.clone()),
         (DataType::Struct(fields), DataType::Struct(_)) => {
             let own = array.as_struct();
-            let columns = fields.iter().map(|field| match own.column_by_name(field.name()) {
+            let keys = own.fields().iter().map(|field| id(field).ok_or(field.name()));
+            let known: HashMap<Result<i32, &String>, &ArrayRef> = keys.zip(own.columns()).collect();
+            let find = |field: &FieldRef| {
+                let name = sources.get(&id(field)?).unwrap_or(field.name());
+                known.get(&Ok(id(field)?)).or_else(|| known.get(&Err(name))).map(|column| (*column).clone())
+            };
+            let columns = fields.iter().map(|field| match &find(field) {
                 Some(column) => conform(column, field.data_type()),
                 None => Ok(new_null_array(field.data_type(), own.len())),
             });
@@ -247,7 +267,6 @@ fn rewrite(
             if batch.num_rows() == 0 {
                 continue;
             }
-            let id = |field: &FieldRef| field.metadata().get(FIELD_ID)?.parse::<i32>().ok();
             let fields = batch.schema();
             let columns = fields.fields().iter().zip(batch.columns());
             let columns = columns.filter_map(|(field, column)| Some((id(field)?, column.clone())));

@@ -8,17 +8,68 @@
 //!
 //! Columns are only added, never removed. A field that was null so far has no column yet.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashSet};
 
 use arrow_schema::DataType;
+use serde::{Deserialize, Serialize};
 
-use super::metadata::PARTITION_COLUMNS;
+use super::metadata::{FIELDS, NOTES, PARTITION_COLUMNS};
 use super::schema::{Field, Ids, Plain, Schema, Type};
 
-/// The columns of each field of the values, the latest one last.
+/// The names of columns that engines add to each table.
+const RESERVED: [&str; 10] = [
+    "_file",
+    "_pos",
+    "_deleted",
+    "_spec_id",
+    "_partition",
+    "_row_id",
+    "_last_updated_sequence_number",
+    "_change_type",
+    "_change_ordinal",
+    "_commit_snapshot_id",
+];
+/// The longest name of a new column, in characters.
+const LONGEST_NAME: usize = 200;
+
+/// The columns of the values' fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct FieldColumns(BTreeMap<String, Vec<i32>>);
+pub struct FieldColumns {
+    /// The columns of each field at the top, the latest one last.
+    pub top: BTreeMap<String, Vec<i32>>,
+    /// What the schema does not say about columns.
+    pub notes: Notes,
+}
+
+/// What the schema of a table does not say about its columns, by their ids.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Notes {
+    /// The field of each column within another one, if their names differ.
+    pub sources: BTreeMap<i32, String>,
+    /// The columns that do not simply have the values of their type.
+    pub roles: BTreeMap<i32, Role>,
+}
+
+/// What a column is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// The values of a field that have no type, as JSON.
+    Json,
+    /// The fields of an object that have no column, as one object in JSON.
+    Others,
+    /// Lists that were all empty so far. Iceberg needs a type for their items, so that is string.
+    Empty,
+    /// Such lists, after the items got another type, and with it another column.
+    Replaced,
+}
+
+impl Notes {
+    /// Returns the name that the values have for a column within another one.
+    pub fn source<'a>(&'a self, field: &'a Field) -> &'a str {
+        self.sources.get(&field.id).unwrap_or(&field.name)
+    }
+}
 
 /// What a type does with further values.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,13 +85,30 @@ enum Merged {
 impl FieldColumns {
     /// Reads them from the table's property.
     pub fn parse(text: &str) -> FieldColumns {
-        FieldColumns(serde_json::from_str(text).unwrap_or_default())
+        FieldColumns { top: serde_json::from_str(text).unwrap_or_default(), notes: Notes::default() }
+    }
+
+    /// Reads them with their notes from the table's properties.
+    pub fn of(properties: &BTreeMap<String, String>) -> FieldColumns {
+        let text = |name: &str| properties.get(name).map_or("", String::as_str);
+        FieldColumns {
+            notes: serde_json::from_str(text(NOTES)).unwrap_or_default(),
+            ..FieldColumns::parse(text(FIELDS))
+        }
+    }
+
+    /// Writes them with their notes to the table's properties.
+    pub fn store(&self, properties: &mut BTreeMap<String, String>) {
+        properties.insert(FIELDS.to_owned(), self.to_text());
+        if self.notes != Notes::default() || properties.contains_key(NOTES) {
+            properties.insert(NOTES.to_owned(), serde_json::to_string(&self.notes).unwrap_or_default());
+        }
     }
 
     /// Returns them as the table's property.
     pub fn to_text(&self) -> String {
         // A map with texts as keys can always be written.
-        serde_json::to_string(&self.0).unwrap_or_default()
+        serde_json::to_string(&self.top).unwrap_or_default()
     }
 
     /// Returns the column for values of type `kind` in the field `name`, and changes the schema if there is none; `None`
@@ -49,60 +117,70 @@ impl FieldColumns {
         if is_null(kind) {
             return None;
         }
-        let known = self.0.entry(name.to_owned()).or_default();
-        for id in known.iter().rev() {
-            let Some(column) = schema.fields.iter_mut().find(|field| field.id == *id) else { continue };
-            match merged(&column.kind, kind, ids) {
-                Merged::Same => return Some(*id),
+        let (known, first_new) = (self.top.entry(name.to_owned()).or_default(), ids.last + 1);
+        for id in known.iter().rev().copied().filter(|id| !self.notes.roles.contains_key(id)) {
+            let Some(column) = schema.fields.iter_mut().find(|field| field.id == id) else { continue };
+            let mut tried = Ids { last: ids.last };
+            match merged(&column.kind, kind, &self.notes, &mut tried) {
+                Merged::Same => return Some(id),
                 Merged::Wider(wider) => {
-                    column.kind = wider;
-                    return Some(*id);
+                    (column.kind, ids.last) = (wider, tried.last);
+                    self.notes.settle_names(schema, first_new);
+                    return Some(id);
                 }
                 Merged::Other => {}
             }
         }
         let id = ids.take();
         let kind = without_nulls(Type::of_arrow(kind, ids), kind);
-        let suffix = (!known.is_empty()).then(|| short_name(&kind));
+        let name = if known.is_empty() { name.to_owned() } else { format!("{name}_{}", short_name(&kind)) };
         known.push(id);
-        schema.fields.push(Field { id, name: free_name(schema, name, suffix), required: false, kind });
+        schema.fields.push(Field { id, name, required: false, kind });
+        self.notes.settle_names(schema, first_new);
         Some(id)
     }
 }
 
-impl FieldColumns {
-    /// Returns the type in which to read values first that seem to be of type `kind`. Integers are read as doubles if the
-    /// field only had doubles so far, because many programs write 2.0 as 2.
-    pub fn expected(&self, name: &str, kind: &DataType, schema: &Schema) -> DataType {
-        let columns = self.0.get(name).into_iter().flatten().rev().filter_map(|id| schema.column(*id));
-        let columns: Vec<&Type> = columns.map(|column| &column.kind).collect();
-        let takes = |known: &&Type| merged(known, kind, &mut Ids { last: 0 }) != Merged::Other;
-        if columns.iter().any(takes) {
-            return kind.clone();
-        }
-        let mut expected = columns.iter().map(|known| with_doubles(known, kind));
-        expected.find(|expected| expected != kind).unwrap_or_else(|| kind.clone())
+impl Notes {
+    /// Gives the columns from the id `first_new` on names that all engines keep apart, at every depth. A dot in a name
+    /// would mean a field within a column, and many engines do not distinguish upper and lower case. An older column is
+    /// only renamed if its name makes the table unreadable.
+    pub fn settle_names(&mut self, schema: &mut Schema, first_new: i32) {
+        self.settle(&mut schema.fields, first_new, true);
     }
-}
 
-/// Returns `kind` with doubles instead of integers where `known` has doubles.
-fn with_doubles(known: &Type, kind: &DataType) -> DataType {
-    match (known, kind) {
-        (Type::Plain(Plain::Double), DataType::Int64) => DataType::Float64,
-        (Type::List(item), DataType::List(new)) => {
-            let inner = with_doubles(&item.kind, new.data_type());
-            DataType::List(Arc::new(new.as_ref().clone().with_data_type(inner)))
-        }
-        (Type::Struct(fields), DataType::Struct(new)) => {
-            let inner = new.iter().map(|new| match fields.iter().find(|field| field.name == *new.name()) {
-                Some(field) => {
-                    Arc::new(new.as_ref().clone().with_data_type(with_doubles(&field.kind, new.data_type())))
+    fn settle(&mut self, fields: &mut [Field], first_new: i32, is_top: bool) {
+        let reserved = RESERVED.into_iter().chain(PARTITION_COLUMNS).filter(|_| is_top);
+        let mut taken: HashSet<String> = reserved.map(str::to_owned).collect();
+        let parents = fields.iter().filter(|field| !matches!(field.kind, Type::Plain(_)));
+        let parents: HashSet<String> = parents.map(|field| field.name.to_lowercase()).collect();
+        let clean = |name: &str| -> String {
+            name.chars().take(LONGEST_NAME).map(|c| if c == '.' || c.is_control() { '_' } else { c }).collect()
+        };
+        let mut keeps = |field: &Field| {
+            let lower = field.name.to_lowercase();
+            let is_clear = match field.id >= first_new {
+                true => !lower.is_empty() && clean(&field.name) == field.name,
+                false => !lower.match_indices('.').any(|(at, _)| parents.contains(&lower[..at])),
+            };
+            is_clear && taken.insert(lower)
+        };
+        let kept: Vec<bool> = fields.iter().map(&mut keeps).collect();
+        for (field, is_kept) in fields.iter_mut().zip(kept) {
+            if !is_kept {
+                let own = clean(&field.name);
+                let numbered = (2..).map(|number| format!("value_{own}_{number}"));
+                let mut names = [own.clone(), format!("value_{own}")].into_iter().chain(numbered);
+                let name = names.find(|name| !name.is_empty() && taken.insert(name.to_lowercase())).unwrap_or_default();
+                let source = std::mem::replace(&mut field.name, name);
+                if !is_top {
+                    self.sources.entry(field.id).or_insert(source);
                 }
-                None => new.clone(),
-            });
-            DataType::Struct(inner.collect())
+            }
+            if let Some(inner) = field.kind.fields_mut() {
+                self.settle(inner, first_new, false);
+            }
         }
-        _ => kind.clone(),
     }
 }
 
@@ -132,7 +210,7 @@ fn inner_without_nulls(field: Field, kind: &DataType) -> Field {
     Field { kind: without_nulls(field.kind, kind), ..field }
 }
 
-fn merged(known: &Type, kind: &DataType, ids: &mut Ids) -> Merged {
+fn merged(known: &Type, kind: &DataType, notes: &Notes, ids: &mut Ids) -> Merged {
     if is_null(kind) {
         return Merged::Same;
     }
@@ -140,8 +218,11 @@ fn merged(known: &Type, kind: &DataType, ids: &mut Ids) -> Merged {
         (Type::Struct(fields), DataType::Struct(kinds)) => {
             let (mut fields, mut is_wider) = (fields.clone(), false);
             for new in kinds.iter().filter(|new| !is_null(new.data_type())) {
-                match fields.iter_mut().find(|field| field.name == *new.name()) {
-                    Some(field) => match merged(&field.kind, new.data_type(), ids) {
+                match fields
+                    .iter_mut()
+                    .find(|field| notes.source(field) == new.name() && !notes.roles.contains_key(&field.id))
+                {
+                    Some(field) => match merged(&field.kind, new.data_type(), notes, ids) {
                         Merged::Same => {}
                         Merged::Wider(wider) => (field.kind, is_wider) = (wider, true),
                         Merged::Other => return Merged::Other,
@@ -156,17 +237,17 @@ fn merged(known: &Type, kind: &DataType, ids: &mut Ids) -> Merged {
             }
             if is_wider { Merged::Wider(Type::Struct(fields)) } else { Merged::Same }
         }
-        (Type::List(item), DataType::List(new)) => match merged(&item.kind, new.data_type(), ids) {
+        (Type::List(item), DataType::List(new)) => match merged(&item.kind, new.data_type(), notes, ids) {
             Merged::Wider(kind) => Merged::Wider(Type::List(Box::new(Field { kind, ..item.as_ref().clone() }))),
             other => other,
         },
         (Type::Map(key, value), DataType::Map(entries, _)) => {
             let DataType::Struct(entries) = entries.data_type() else { return Merged::Other };
             let [new_key, new_value] = &entries[..] else { return Merged::Other };
-            if merged(&key.kind, new_key.data_type(), ids) != Merged::Same {
+            if merged(&key.kind, new_key.data_type(), notes, ids) != Merged::Same {
                 return Merged::Other;
             }
-            match merged(&value.kind, new_value.data_type(), ids) {
+            match merged(&value.kind, new_value.data_type(), notes, ids) {
                 Merged::Wider(kind) => {
                     Merged::Wider(Type::Map(key.clone(), Box::new(Field { kind, ..value.as_ref().clone() })))
                 }
@@ -191,30 +272,14 @@ fn merged(known: &Type, kind: &DataType, ids: &mut Ids) -> Merged {
     }
 }
 
-fn short_name(kind: &Type) -> String {
+/// Returns what the name of a further column for a field ends with.
+pub fn short_name(kind: &Type) -> String {
     match kind {
         Type::Plain(plain) => plain.name().chars().take_while(char::is_ascii_alphabetic).collect(),
         Type::Struct(_) => "struct".to_owned(),
         Type::List(_) => "list".to_owned(),
         Type::Map(..) => "map".to_owned(),
     }
-}
-
-/// Returns a name that no column has. A dot in a name would mean a field within a column, and many engines do not
-/// distinguish upper and lower case.
-fn free_name(schema: &Schema, name: &str, suffix: Option<String>) -> String {
-    let known = schema.fields.iter().map(|field| field.name.as_str()).chain(PARTITION_COLUMNS);
-    let known: Vec<_> = known.map(str::to_lowercase).collect();
-    let is_taken = |name: &str| known.contains(&name.to_lowercase());
-    let mut own = name.replace('.', "_");
-    if let Some(suffix) = suffix {
-        own = format!("{own}_{suffix}");
-    }
-    if own.is_empty() || is_taken(&own) {
-        own = format!("value_{own}");
-    }
-    let numbered = (2..).map(|number| format!("{own}_{number}"));
-    std::iter::once(own.clone()).chain(numbered).find(|name| !is_taken(name)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -267,24 +332,6 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_expected_to_be_doubles_only_where_all_values_were() {
-        let mut table = Table::new();
-        table.column("amount", DataType::Float64);
-        table.column("at", record(&[("x", DataType::Float64)]));
-        table.column("mixed", DataType::Int64);
-        table.column("mixed", DataType::Float64);
-        for (name, kind, expected) in [
-            ("amount", DataType::Int64, DataType::Float64),
-            ("amount", DataType::Utf8, DataType::Utf8),
-            ("at", record(&[("x", DataType::Int64)]), record(&[("x", DataType::Float64)])),
-            ("mixed", DataType::Int64, DataType::Int64),
-            ("new", DataType::Int64, DataType::Int64),
-        ] {
-            assert_eq!(table.fields.expected(name, &kind, &table.schema), expected, "{name}");
-        }
-    }
-
-    #[test]
     fn names_are_free_and_without_dots() {
         let mut table = Table::new();
         for (name, expected) in [
@@ -295,6 +342,7 @@ mod tests {
             ("a_b", "value_a_b_2 long"),
             ("", "value_ long"),
             ("timestamp_day", "value_timestamp_day long"),
+            ("_POS", "value__POS long"),
         ] {
             assert_eq!(table.column(name, DataType::Int64), expected);
         }

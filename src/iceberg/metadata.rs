@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::IcebergError;
+use super::fields::FieldColumns;
 use super::schema::Schema;
 use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 
@@ -24,6 +25,8 @@ pub const OFFSETS: &str = "strandline.next-offsets";
 pub const EPOCHS: &str = "strandline.leader-epochs";
 /// The property with the columns of each field of the values.
 pub const FIELDS: &str = "strandline.fields";
+/// The property with the fields of columns within others, and with the columns that have a role.
+pub const NOTES: &str = "strandline.column-notes";
 /// The number of earlier metadata files that the metadata names.
 pub const KEPT_VERSIONS: usize = 100;
 
@@ -337,6 +340,15 @@ impl TableMetadata {
         self.schemas.push(schema);
     }
 
+    /// Renames the columns whose names make the table unreadable, in all versions of the columns: engines parse them all.
+    pub fn settle_names(&mut self) {
+        let (mut fields, before) = (FieldColumns::of(&self.properties), self.schemas.clone());
+        self.schemas.iter_mut().for_each(|schema| fields.notes.settle_names(schema, i32::MAX));
+        if self.schemas != before {
+            fields.store(&mut self.properties);
+        }
+    }
+
     /// Begins the next version of the metadata: `before` is the URL of the current file.
     pub fn begin_version(&mut self, before: &str, now: Timestamp) {
         self.metadata_log.push(OldMetadata { timestamp_ms: self.last_updated_ms, metadata_file: before.to_owned() });
@@ -377,6 +389,8 @@ impl TableMetadata {
         let removed: Vec<_> = self.snapshots.drain(..self.snapshots.len().saturating_sub(kept.max(1))).collect();
         let is_left = |logged: &Logged| !removed.iter().any(|gone| gone.snapshot_id == logged.snapshot_id);
         self.snapshot_log.retain(is_left);
+        let oldest = self.snapshots.first().and_then(|oldest| oldest.schema_id).unwrap_or(0);
+        self.schemas.retain(|schema| schema.id >= oldest.min(self.current_schema_id));
         removed
     }
 }

@@ -27,6 +27,34 @@ pub fn create(own: &TableMetadata) -> Value {
     })
 }
 
+/// Whose table the other catalog has under a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// This topic's, or none of this cluster.
+    Other,
+    /// That of a deleted topic with the same name.
+    DeletedTopic,
+    /// That of a topic whose name differs only in letters that the catalog lacks.
+    OtherTopic,
+}
+
+/// Returns whose table `copy` is. The folder of a table is `<topic>-<topic id>`, with `-dlq` for the second one.
+pub fn origin(own: &TableMetadata, copy: &TableMetadata) -> Origin {
+    /// The length of a topic id with the dash before it.
+    const ID: usize = 23;
+    fn parts(location: &str) -> Option<(&str, &str, bool)> {
+        let (cluster, folder) = location.rsplit_once('/')?;
+        let name = folder.strip_suffix("-dlq").unwrap_or(folder);
+        Some((cluster, name.get(..name.len().checked_sub(ID)?)?, name != folder))
+    }
+    match (parts(&own.location), parts(&copy.location)) {
+        _ if own.location == copy.location => Origin::Other,
+        (Some(own), Some(copy)) if own == copy => Origin::DeletedTopic,
+        (Some(own), Some(copy)) if own.0 == copy.0 => Origin::OtherTopic,
+        _ => Origin::Other,
+    }
+}
+
 /// Returns the request that adds what `copy` lacks; `None` if it lacks nothing.
 ///
 /// # Errors
@@ -83,6 +111,21 @@ mod tests {
     use super::*;
     use crate::iceberg::metadata::{NewSnapshot, Partitioning};
     use crate::iceberg::schema::{Field, Plain};
+
+    #[test]
+    fn a_table_of_the_same_name_is_recognized_by_its_folder() {
+        let at =
+            |folder: &str| TableMetadata::new([0; 16], folder.to_owned(), Schema::default(), 0, Partitioning::Day, 0);
+        let (id, other) = (crate::common::ids::Uuid::random(), crate::common::ids::Uuid::random());
+        for (folder, expected) in [
+            (format!("s3://a/c/o.v1-{id}"), Origin::Other),
+            (format!("s3://a/c/o.v1-{other}"), Origin::DeletedTopic),
+            (format!("s3://a/c/o-v1-{other}"), Origin::OtherTopic),
+            (format!("s3://a/d/o.v1-{other}"), Origin::Other),
+        ] {
+            assert_eq!(origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&folder)), expected, "{folder}");
+        }
+    }
 
     fn add(table: &mut TableMetadata, id: i64) {
         table.begin_version("v", 10);

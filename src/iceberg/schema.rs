@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::IcebergError;
 
 /// The key of a field's id in Arrow's metadata; Parquet files get it from there.
-pub(super) const FIELD_ID: &str = "PARQUET:field_id";
+pub const FIELD_ID: &str = "PARQUET:field_id";
 
 /// A type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,6 +150,15 @@ impl Type {
             "list" => Some(Type::List(part("element", "element", is_required("element-required"))?)),
             "map" => Some(Type::Map(part("key", "key", true)?, part("value", "value", is_required("value-required"))?)),
             _ => None,
+        }
+    }
+
+    /// Returns the fields of the struct that it is, or that its items or values are.
+    pub fn fields_mut(&mut self) -> Option<&mut Vec<Field>> {
+        match self {
+            Type::Plain(_) => None,
+            Type::Struct(fields) => Some(fields),
+            Type::List(inner) | Type::Map(_, inner) => inner.kind.fields_mut(),
         }
     }
 

@@ -31,6 +31,11 @@ impl DataWriter {
         DataWriter
     }
 
+    /// Returns the same writer.
+    pub fn with_sources(self, _: BTreeMap<i32, String>) -> DataWriter {
+        self
+    }
+
     /// Fails with [`IcebergError::NotBuilt`].
     pub fn write(&mut self, _: &BTreeMap<i32, ArrayRef>, _: usize) -> Result<(), IcebergError> {
         Err(IcebergError::NotBuilt)

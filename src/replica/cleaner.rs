@@ -10,13 +10,13 @@
 //! A log that is not open yet is only opened for this if it has closed segments.
 
 use std::collections::HashSet;
-use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 use parking_lot::Mutex;
 
 use super::{Partition, PartitionSpec, ReplicaManager};
-use crate::common::ids::{TopicPartition, Uuid};
+use crate::common::ids::{Offset, TopicPartition, Uuid};
 use crate::log::{Compaction, CompactionReport, StorageError, checkpoint};
 
 /// The logs that the cleaner skips.
@@ -26,6 +26,18 @@ pub(super) struct Cleaner {
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
     /// Logs that are not open and have nothing to compact until they are opened.
     at_rest: Mutex<HashSet<TopicPartition>>,
+    limit: OnceLock<Limit>,
+}
+
+/// Returns the offset below which a partition may be compacted.
+type Cleanable = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
+
+struct Limit(Cleanable);
+
+impl fmt::Debug for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Limit")
+    }
 }
 
 /// Returns whether to stop a compaction early.
@@ -61,6 +73,12 @@ impl ReplicaManager {
         }
     }
 
+    /// Makes the cleaner leave the records from an offset on, which `limit` returns for each partition. Only the first call
+    /// counts.
+    pub fn limit_cleaning(&self, limit: Cleanable) {
+        self.cleaner.limit.get_or_init(|| Limit(limit));
+    }
+
     /// Returns the number of logs that are skipped because they are damaged.
     pub fn uncleanable(&self) -> usize {
         self.cleaner.set_aside.lock().len()
@@ -75,7 +93,8 @@ impl ReplicaManager {
             if tried.contains(&key) || self.cleaner.set_aside.lock().contains(&key) {
                 continue;
             }
-            let high_watermark = partition.high_watermark();
+            let limit = self.cleaner.limit.get().map_or(Offset::MAX, |Limit(limit)| limit(&partition));
+            let high_watermark = partition.high_watermark().min(limit);
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
                 Ok(Some(due)) if dirtiest.as_ref().is_none_or(|(_, most)| most.dirty_ratio() < due.dirty_ratio()) => {
                     dirtiest = Some((partition, due));

@@ -57,3 +57,28 @@ def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> Non
         assert duckdb(cluster.iceberg_catalog_url, "SELECT count(*), sum(delay) FROM kafka.topics.flights") == [
             expected
         ]
+
+
+def test_each_topic_has_its_own_rows_in_another_catalog(s3: Seaweed) -> None:
+    with sl.Cluster(
+        iceberg=True,
+        clock="manual",
+        object_store_url="s3://bucket/named",
+        object_store_options=as_config(s3.options()),
+        iceberg_rest_catalog_url=s3.catalog,
+        iceberg_rest_catalog_options="warehouse=s3://warehouse,namespace=named",
+    ) as cluster:
+
+        def create(topic: str, value: str) -> None:
+            cluster.create_topic(topic, config={"iceberg.mode": "key_value"})
+            with cluster.producer() as producer:
+                producer.send(topic, value=value)
+            cluster.clock.advance("2s")
+
+        create("o.v1", "deleted")
+        create("o-v1", "alike")
+        cluster.admin().delete_topic("o.v1")
+        create("o.v1", "created again")
+        other = load_catalog("other", type="rest", uri=s3.catalog, warehouse="s3://warehouse", **s3.reader_options())
+        tables = [other.load_table(name).scan().to_arrow() for name in sorted(other.list_tables("named"))]
+        assert [table["value"].to_pylist() for table in tables] == [[b"created again"], [b"alike"]]

@@ -58,12 +58,14 @@ impl CatalogResponse {
 }
 
 impl Tables {
-    /// Answers a request with this method and path.
+    /// Answers a request with this method and path, which may have a query.
     pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         if !matches!(method, "GET" | "HEAD") {
             let sentence = "tables change only with their topics: this catalog is for reading";
             return CatalogResponse::error(406, "UnsupportedOperationException", sentence);
         }
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let parent = query.split('&').find_map(|pair| percent::decode(pair.strip_prefix("parent=")?));
         let parts: Option<Vec<_>> = path.trim_matches('/').split('/').map(percent::decode).collect();
         let parts = parts.unwrap_or_default();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -73,7 +75,16 @@ impl Tables {
         };
         match parts.as_slice() {
             ["v1", "config"] => CatalogResponse::ok(json!({"defaults": {}, "overrides": {}, "endpoints": ROUTES})),
-            ["v1", "namespaces"] => CatalogResponse::ok(json!({"namespaces": [[NAMESPACE]]})),
+            ["v1", "namespaces"] => match parent.as_deref() {
+                None | Some("") => CatalogResponse::ok(json!({"namespaces": [[NAMESPACE]]})),
+                Some(NAMESPACE) => CatalogResponse::ok(json!({"namespaces": []})),
+                Some(other) => no_namespace(other),
+            },
+            // Engines try `topics.orders.snapshots` as a table first, and read the snapshots themselves after this error.
+            ["v1", "namespaces", namespace, "tables", name] if *namespace != NAMESPACE => {
+                let sentence = format!("there is no table {name} in this namespace: all tables are in {NAMESPACE}");
+                CatalogResponse::error(404, "NoSuchTableException", &sentence)
+            }
             ["v1", "namespaces", name, ..] if *name != NAMESPACE => no_namespace(name),
             ["v1", "namespaces", _] => CatalogResponse::ok(json!({"namespace": [NAMESPACE], "properties": {}})),
             ["v1", "namespaces", _, "tables"] => {

@@ -246,6 +246,6 @@ fn new_bad_table(location: String, now: Timestamp) -> TableMetadata {
 }
 
 fn columns(metadata: &TableMetadata) -> Columns {
-    let fields = metadata.properties.get(FIELDS).map(|text| FieldColumns::parse(text)).unwrap_or_default();
+    let fields = FieldColumns::of(&metadata.properties);
     Columns { schema: metadata.schema(), ids: metadata.last_column_id, fields }
 }

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `committer` | commits a topic's new records |
 //! | `fill` | from records to data files |
+//! | `values`, `router`, `classes` | from values to columns |
+//! | `compaction` | makes the log cleaner wait for the tables |
 //! | `source` | the records, from this broker's logs or from other leaders |
 //! | `table` | one table, and how it changes |
 //! | `upkeep` | merges small files, and deletes old ones |
@@ -15,15 +17,19 @@
 //! catalog, because it reads the store. Without an object store, nothing of this runs.
 
 mod catalog;
+mod classes;
 mod committer;
+mod compaction;
 mod fill;
 mod folder;
 mod outside;
+mod router;
 mod source;
 mod table;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+mod values;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -80,6 +86,7 @@ pub struct Tables {
     network: OnceLock<Arc<Network>>,
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
+    progress: Mutex<compaction::Progress>,
     /// One for each table that may be written at the same time.
     slots: Semaphore,
 }
@@ -125,7 +132,7 @@ impl Tables {
         store: Option<Store>,
         outside: Option<Outside>,
     ) -> Arc<Tables> {
-        Arc::new(Tables {
+        let tables = Arc::new(Tables {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
             others: others.clone(),
@@ -134,9 +141,14 @@ impl Tables {
             outside: Mutex::new(outside.map(Arc::new)),
             network: OnceLock::new(),
             running: Mutex::default(),
+            progress: Mutex::default(),
             // Clients come first.
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
-        })
+        });
+        if tables.store.is_some() {
+            tables.hold_compaction();
+        }
+        tables
     }
 
     /// Starts to commit the tables that this broker leads, if there is a store for them.
@@ -144,6 +156,7 @@ impl Tables {
         if self.store.is_none() {
             return;
         }
+        self.node.shutdown.spawn(self.clone().follow_offsets(self.node.clock.busy()));
         let tables = self.clone();
         // Keeps the clock busy until the first wait.
         let mut turn = self.node.clock.busy();
@@ -256,11 +269,6 @@ impl Tables {
         let now = self.node.clock.now();
         // Other brokers may not respond, and this one does not while it stops.
         let (stop, _guard) = Shutdown::scoped();
-        let values = match led.mode.as_str() {
-            "json" => ValueColumns::Json,
-            "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
-            _ => ValueColumns::Bytes,
-        };
         let tables = match tables {
             Some(tables) if tables.drops_bad() == led.drops_bad => tables,
             _ => {
@@ -275,7 +283,14 @@ impl Tables {
             }
         };
         let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached(), &stop).await?;
+        // After the ends of the partitions, so that the schema of each record before them is known.
+        let values = match led.mode.as_str() {
+            "json" => ValueColumns::Json,
+            "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
+            _ => ValueColumns::Bytes,
+        };
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
+        self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
         tables.send_outside(self, &led.name).await;
         Ok(is_full)
     }

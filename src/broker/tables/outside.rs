@@ -22,7 +22,7 @@ use crate::client::Doors;
 use crate::config::security::SecurityKeys;
 use crate::config::{Scope, Values, broker as key};
 use crate::iceberg::metadata::TableMetadata;
-use crate::iceberg::rest;
+use crate::iceberg::rest::{self, Origin};
 use crate::registry::percent;
 use crate::security::http::{Content, Url, exchange};
 use crate::security::tls::{TlsClient, TlsSettings};
@@ -74,22 +74,36 @@ impl Outside {
     /// A sentence about the catalog.
     pub(super) async fn send(&self, name: &str, own: &TableMetadata) -> Result<(), String> {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let name: String =
+        let plain: String =
             name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
         let token = self.token().await?;
         let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
-        let path =
-            format!("{prefix}/namespaces/{}/tables/{}", percent::encode(self.namespace()), percent::encode(&name));
         let token = token.as_deref();
-        let copy = match self.ask("GET", &path, None, token).await? {
-            (404, _) => self.understood(self.ask("POST", &path, Some(&rest::create(own)), token).await?)?,
-            answer => self.understood(answer)?,
-        };
-        let copy = TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())?;
+        let path_of = |name: &str| format!("{prefix}/namespaces/{}/tables/{name}", percent::encode(self.namespace()));
+        let mut path = path_of(&plain);
+        let mut copy = self.copy(&path, own, token).await?;
+        if rest::origin(own, &copy) == Origin::OtherTopic {
+            path = path_of(&format!("{plain}_{:08x}", crc32c::crc32c(name.as_bytes())));
+            copy = self.copy(&path, own, token).await?;
+        }
+        if rest::origin(own, &copy) == Origin::DeletedTopic {
+            // Its files stay.
+            self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
+            copy = self.copy(&path, own, token).await?;
+        }
         if let Some(request) = rest::update(own, &copy)? {
             self.understood(self.ask("POST", &path, Some(&request), token).await?)?;
         }
         Ok(())
+    }
+
+    /// Returns the table at a path, which is created like `own` if there is none.
+    async fn copy(&self, path: &str, own: &TableMetadata, token: Option<&str>) -> Result<TableMetadata, String> {
+        let copy = match self.ask("GET", path, None, token).await? {
+            (404, _) => self.understood(self.ask("POST", path, Some(&rest::create(own)), token).await?)?,
+            answer => self.understood(answer)?,
+        };
+        TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
     }
 
     /// Returns the beginning of the paths, and creates the namespace.

@@ -12,7 +12,7 @@ use super::fill::{Columns, Files};
 use super::folder::{Folder, Result, TableError, commit_prefix, metadata_name};
 use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list, write_list, write_manifest};
-use crate::iceberg::metadata::{FIELDS, KEPT_VERSIONS, NewSnapshot, TableMetadata};
+use crate::iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
 
 /// How many snapshots can be read, and how many more there are before some expire.
 const SNAPSHOTS: usize = 100;
@@ -114,7 +114,7 @@ impl Table {
         epochs.extend(change.epochs);
         next.set_epochs(&epochs);
         next.set_schema(change.columns.schema, change.columns.ids);
-        next.properties.insert(FIELDS.to_owned(), change.columns.fields.to_text());
+        change.columns.fields.store(&mut next.properties);
         let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
         let mut manifests = self.manifests.clone();
         if !change.files.is_empty() {

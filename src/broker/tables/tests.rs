@@ -252,7 +252,7 @@ async fn of_two_committers_only_one_adds_a_record() {
     topic.advance(&mut old).await.unwrap();
     check(&topic, 6, "after the next leader").await;
     let names: Vec<_> = old.schema().fields.iter().skip(5).map(|field| field.name.clone()).collect();
-    assert_eq!(names, ["n", "s", "n_string"]);
+    assert_eq!(names, ["n", "s", "n_double", "n_list"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

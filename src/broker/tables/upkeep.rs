@@ -26,6 +26,7 @@ impl Table {
     /// The errors of [`Table::commit`].
     pub(super) async fn take_over(&mut self, now: Timestamp) -> Result<()> {
         let version = self.next_version();
+        self.metadata.settle_names();
         self.renew(now).await?;
         self.folder().delete_commit(version).await
     }

@@ -1,0 +1,248 @@
+"""A table takes every record, and each value is in the column of its own type."""
+
+from __future__ import annotations
+
+import json
+import random
+import tarfile
+from collections.abc import Callable, Iterator
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pyarrow as pa
+import pytest
+from pyiceberg.catalog import load_catalog
+from pyiceberg.exceptions import NoSuchTableError
+from pyiceberg.table import Table
+
+import strandline as sl
+from support.duckdb_iceberg import duckdb
+from support.random_json import plain, random_object
+from support.schemas import OWN_COLUMNS, Subject, logical, record, seeds
+
+RELEASED = Path(__file__).parent.parent / "released" / "format-1"
+OFFSETS = "strandline.next-offsets"
+New = Callable[..., Subject]
+
+
+@pytest.fixture(scope="module")
+def new() -> Iterator[New]:
+    """Create topics that are tables."""
+    with (
+        sl.Cluster(iceberg=True, schema_registry=True, clock="manual") as cluster,
+        cluster.producer(linger_ms=0) as producer,
+    ):
+        yield lambda mode="json", **config: Subject(cluster, producer, iceberg_mode=mode, **config)
+
+
+def load(cluster: sl.Cluster, name: str) -> Table:
+    """Return a table after the time that its records need to reach it."""
+    cluster.clock.advance("62s")
+    return load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url).load_table(f"topics.{name}")
+
+
+def rows(topic: Subject, *commits: list[Any]) -> list[dict[str, Any]]:
+    """Send lists of JSON values, each for one commit, and return the values' columns as pyiceberg reads them."""
+    for index, values in enumerate(commits):
+        if index > 0:
+            topic.cluster.clock.advance("62s")
+        topic.send_json(*values)
+    table = load(topic.cluster, topic.topic).scan().to_arrow()
+    return list(table.sort_by("offset").drop_columns(OWN_COLUMNS).to_pylist())
+
+
+def test_one_value_of_another_type_moves_no_others(new: New) -> None:
+    usual = {"amount": 1, "to": {"floor": 1, "city": "Oslo"}}
+    odd = [{"amount": "n/a", "to": {"floor": "top", "city": "Rome"}}, {"amount": 0.5}, {"amount": [1, "a"]}]
+    found = [plain(row) for row in rows(new(), [usual], [usual, *odd, usual])]
+    assert found == [
+        usual,
+        usual,
+        {"amount_string": "n/a", "to": {"floor_string": "top", "city": "Rome"}},
+        {"amount_double": 0.5},
+        {"amount_json": '[1,"a"]'},
+        usual,
+    ]
+
+
+def test_the_first_integers_and_fractions_share_a_column(new: New) -> None:
+    assert rows(new(), [{"price": 2}, {"price": 2.5}], [{"price": 3}]) == [
+        {"price": 2.0},
+        {"price": 2.5},
+        {"price": 3.0},
+    ]
+
+
+def test_null_and_empty_stay_apart(new: New) -> None:
+    first = {"buyer": {"address": {"city": "Oslo"}, "cards": [1]}, "tags": [], "sizes": [], "meta": {}}
+    later = [{"buyer": {"address": None, "cards": []}, "tags": ["a"], "sizes": [1]}, {"buyer": {}, "sizes": []}]
+    assert [plain(row) for row in rows(new(), [first], later)] == [
+        {"buyer": first["buyer"], "tags": [], "sizes_empty": [], "meta_json": "{}"},
+        {"buyer": {"cards": []}, "tags": ["a"], "sizes": [1]},
+        {"buyer": {}, "sizes": []},
+    ]
+
+
+def test_names_are_kept_apart_at_every_depth(new: New) -> None:
+    topic, value = new(), {"labels": {"app": {"name": "a"}, "app.name": "b", "id": 1, "ID": 2}, "_pos": 3}
+    expected = {"labels": {"app": {"name": "a"}, "app_name": "b", "id": 1, "value_ID": 2}, "value__pos": 3}
+    assert rows(topic, [value], [value]) == [expected] * 2
+
+
+def test_what_is_too_deep_is_json(new: New) -> None:
+    deep: Any = 1
+    for _ in range(200):
+        deep = {"reply": deep}
+    found, last = rows(new(), [deep], [{"amount": 2}])
+    for _ in range(32):
+        found, deep = found["reply"], deep["reply"]
+    assert (json.loads(found["reply_json"]), last["amount"]) == (deep["reply"], 2)
+
+
+def test_objects_that_are_maps_get_few_columns(new: New) -> None:
+    values = [{"seen": {f"user{n}": n}} for n in range(400)]
+    found = [row["seen"] for row in rows(new(), values[:200], values[200:])]
+    assert len(found[0]) == 129
+    assert [json.loads(row.pop("other_fields") or "null") or plain(row) for row in found] == [
+        it["seen"] for it in values
+    ]
+
+
+def test_invalid_records_are_set_aside_as_they_were_sent(new: New) -> None:
+    topic, bad = new(), [b'{"a": 1.2.3}', b'{"a": "\xff"}', b'{"a": [1, "b", }', b"[1]", b""]
+    assert [plain(row) for row in rows(topic, [b'{"a": "x", "a": 1}', *bad, b"null"])] == [{"a": 1}, {}]
+    assert load(topic.cluster, f"{topic.topic}~dlq").scan().to_arrow().sort_by("offset")["value"].to_pylist() == bad
+
+
+def test_values_of_one_commit_have_the_types_of_their_own_schemas(new: New) -> None:
+    topic = new("value_schema_id_prefix")
+    topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
+    millis, nanos = logical("long", "timestamp-millis"), logical("long", "timestamp-nanos")
+    topic.send_avro(record("Row", id="int", at=millis), {"id": 1, "at": 0}, {"id": 2, "at": 2**62})
+    topic.send_avro(
+        record("Row", id="string", at=nanos, to=record("To", a="int", A="int")),
+        {"id": "x", "at": 1, "to": {"a": 1, "A": 2}},
+    )
+    number = topic.register({"type": "object", "properties": {"price": {"type": "number"}, "any": {}}}, "JSON")
+    topic.send(number, b'{"price": 2, "any": [1], "more": {"a.b": true}}')
+    found, epoch = [plain(row) for row in rows(topic)], datetime(1970, 1, 1, tzinfo=timezone.utc)
+    assert found == [
+        {"id": 1, "at": epoch},
+        {"id": 2, "at_string": "146140482-04-24T15:36:27.904Z"},
+        {"id_string": "x", "at": epoch, "at_nanos": 1, "to": {"a": 1, "value_A": 2}},
+        {"price": 2.0, "any": "[1]", "more": {"a_b": True}},
+    ]
+
+
+def test_a_record_of_a_new_schema_is_not_set_aside() -> None:
+    with sl.Cluster(iceberg=True, schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        topic = Subject(cluster, producer, iceberg_mode="value_schema_id_prefix", iceberg_target_lag_ms=100)
+        tables, sent, commits = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url), 0, 0
+        # Each commit is a chance for a schema to be registered while it begins.
+        while commits < 8:
+            for _ in range(20):
+                topic.send(topic.register(record(f"Row{sent}", n="int"), subject=f"s{sent}"), b"\2")
+                sent += 1
+            commits = len(tables.load_table(f"topics.{topic.topic}").snapshots())
+        assert tables.list_tables("topics") == [("topics", topic.topic)]
+
+
+def test_compaction_waits_for_the_table(new: New) -> None:
+    topic = new("key_value", cleanup_policy="compact", segment_bytes=1 << 20, iceberg_target_lag_ms=300_000)
+    topic.cluster.clock.advance("2s")
+    for number in range(60):
+        topic.producer.send(topic.topic, b"x" * 65536, key=str(number % 5)).result()
+    for _ in range(4):
+        topic.cluster.clock.advance("100s")
+    assert (len(rows(topic)), topic.scan("binary").count() < 60) == (60, True)
+
+
+def test_the_catalog_has_no_namespaces_within_its_own(new: New) -> None:
+    topic = new()
+    with pytest.raises(NoSuchTableError, match=r"^NoSuchTableException"):
+        load(topic.cluster, f"{topic.topic}.snapshots")
+    with urlopen(f"{topic.cluster.iceberg_catalog_url}/v1/namespaces?parent=topics") as response:
+        assert json.load(response) == {"namespaces": []}
+
+
+def as_sent(value: Any, kind: Any, notes: dict[str, Any]) -> Any:
+    """Return the JSON value that a cell holds, from the notes of its table about fields and roles."""
+    if value is None or kind.is_primitive:
+        return value
+    if isinstance(value, list):
+        return [as_sent(item, kind.element_type, notes) for item in value]
+    found = {}
+    for field in (field for field in kind.fields if value.get(field.name) is not None):
+        role, cell = notes["roles"].get(str(field.field_id)), value[field.name]
+        name = notes["sources"].get(str(field.field_id), field.name)
+        assert name not in found
+        found[name] = json.loads(cell) if role == "json" else as_sent(cell, field.field_type, notes)
+    return found
+
+
+def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
+    # DuckDB does not read commits from the future of a manual clock.
+    with sl.Cluster(iceberg=True) as cluster, cluster.producer(linger_ms=0) as producer:
+        tables = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url)
+        for seed in seeds(2):
+            dice, topic = (
+                random.Random(seed),
+                Subject(cluster, producer, iceberg_mode="json", iceberg_target_lag_ms=100),
+            )
+            sent = [random_object(dice, 3) for _ in range(30)]
+            for end in (10, 20, 30):
+                topic.send_json(*sent[end - 10 : end])
+                while (table := tables.load_table(f"topics.{topic.topic}")).properties.get(OFFSETS) != f"0:{end}":
+                    pass
+            notes = json.loads(table.properties["strandline.column-notes"])
+            fields = json.loads(table.properties["strandline.fields"])
+            notes["sources"] |= {str(number): name for name, numbers in fields.items() for number in numbers}
+            query = f'SELECT to_json(t) FROM kafka.topics.{topic.topic} t ORDER BY "offset"'
+            of_duckdb = [json.loads(text) for [text] in duckdb(cluster.iceberg_catalog_url, query)]
+            of_pyiceberg = table.scan().to_arrow().sort_by("offset").to_pylist()
+            # pyiceberg reads a null list of structs as an empty one.
+            for found, shown in ((of_duckdb, plain), (of_pyiceberg, without_empty)):
+                values = [{name: cell for name, cell in row.items() if name not in OWN_COLUMNS} for row in found]
+                read = [as_sent(shown(row), table.schema().as_struct(), notes) for row in values]
+                assert shown(read) == shown(sent), seed
+
+
+def without_empty(value: Any) -> Any:
+    """Return a value without the fields that are null or empty lists, and with null for other empty lists."""
+    if isinstance(value, dict):
+        return plain({name: without_empty(field) for name, field in value.items()})
+    return ([without_empty(item) for item in value] or None) if isinstance(value, list) else value
+
+
+def test_tables_of_a_released_version_are_read_and_written_on(tmp_path: Path) -> None:
+    # A table has its location in all its lists of files, so the new one must be as long.
+    old, root = b"/tmp/" + b"t" * 195, tmp_path / ("t" * (199 - len(bytes(tmp_path))))
+    with tarfile.open(RELEASED / "tables.tar.gz") as archive:
+        archive.extractall(root, filter="data")
+    for file in [*root.rglob("*.avro"), *root.rglob("*.json")]:
+        file.write_bytes(file.read_bytes().replace(old, bytes(root)))
+    expected = json.loads((RELEASED / "tables.json").read_text())
+    options = {"iceberg": True, "schema_registry": True, "clock": "manual", "object_store_url": str(root / "store")}
+    with sl.Cluster(root / "data", **options) as cluster, cluster.producer() as producer:
+
+        def read(name: str) -> list[Any]:
+            table = load(cluster, name).scan().to_arrow().sort_by("offset")
+            return [plain(row) for row in table.drop_columns(["partition", "timestamp", "key", "headers"]).to_pylist()]
+
+        assert {name: read(name) for name in expected} == {name: plain(found) for name, found in expected.items()}
+        producer.send("events", json.dumps({"n": 2, "a.b": "y", "at": {"x": 2, "y": 3}, "price": 2, "offset": 8}))
+        producer.send("events", json.dumps({"n": "none", "at": {"x": "right"}}))
+        producer.send("labels", json.dumps({"labels": {"app.name": "c", "ID": 3}}))
+        producer.send_table("orders", pa.table({"id": [3], "to": [{"city": "Rome"}]}), value_format="avro")
+        producer.flush()
+        assert read("events") == [
+            *plain(expected["events"]),
+            {"offset": 4, "n": 2, "a_b": "y", "at": {"x": 2, "y": 3}, "price": 2.0, "value_offset": 8},
+            {"offset": 5, "n_string": "none", "at_struct": {"x": "right"}},
+        ]
+        assert read("orders") == [*plain(expected["orders"]), {"offset": 2, "id": 3, "to": {"city": "Rome"}}]
+        # Two columns of this table had one name. Its first data file still has, which pyiceberg cannot read.
+        labels = load(cluster, "labels").scan(row_filter="offset > 0").to_arrow()["labels"].to_pylist()
+        assert plain(labels) == [{"app_name": "c", "value_ID": 3}]
