@@ -12,6 +12,7 @@
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
 //! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
 //! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag` |
+//! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
 //! | `/metrics` | offsets and lag for Prometheus, if the console has a server of its own | `metrics` |
 //! | `/api/control` | the state of an embedded cluster; POST changes it | [`control`] |
 //!
@@ -35,6 +36,7 @@ mod partitions;
 pub mod records;
 mod server;
 mod sizes;
+mod subjects;
 mod topics;
 
 use std::sync::Arc;
@@ -123,6 +125,8 @@ fn pages(console: Arc<Console>) -> Router {
         .route("/clients/{instance}", get(clients::get))
         .route("/groups", get(groups::list))
         .route("/group", get(groups::get))
+        .route("/subjects", get(subjects::list))
+        .route("/subject", get(subjects::get))
         .route("/control", get(control::get).post(control::post))
         .fallback(async || Problem::missing("the console has no such address"))
         .layer(middleware::map_response(private))

@@ -21,6 +21,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/records.js", SCRIPT, include_str!("page/records.js")),
     ("/record.js", SCRIPT, include_str!("page/record.js")),
     ("/clients.js", SCRIPT, include_str!("page/clients.js")),
+    ("/subjects.js", SCRIPT, include_str!("page/subjects.js")),
     ("/groups.js", SCRIPT, include_str!("page/groups.js")),
     ("/brokers.js", SCRIPT, include_str!("page/brokers.js")),
 ];

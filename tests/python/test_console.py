@@ -349,3 +349,16 @@ def test_a_notebook_shows_the_page(browser: webdriver.Chrome, cluster: sl.Cluste
                 browser.switch_to.default_content()
             finally:
                 notebook.shutdown()
+
+
+def test_a_person_sees_what_a_version_of_a_subject_has_changed(browser: webdriver.Chrome) -> None:
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer, cluster.console() as console:
+        for frame in (pl.DataFrame({"id": [1]}), pl.DataFrame({"id": [1], "city": ["Oslo"]})):
+            producer.send_table("orders", frame, value_format="protobuf")
+        page = Page(browser, console.url)
+        page.open()
+        page.click("Subjects")
+        page.click("orders-value")
+        page.see("compared with version 1", "+   optional string city = 2;")
+        page.click("Version 1")
+        page.until("the first version", lambda: "int64 id" in page.text() and "city" not in page.text())

@@ -8,6 +8,7 @@ import { showBrokers } from "./brokers.js";
 import { showClient, showClients } from "./clients.js";
 import { showGroup, showGroups } from "./groups.js";
 import { showRecords } from "./records.js";
+import { showSubject, showSubjects } from "./subjects.js";
 import { showConfigs, showPartitions, showTopics } from "./topics.js";
 
 /** The views by the parts of their address; `:` stands for a name. */
@@ -21,6 +22,8 @@ const VIEWS = [
   [["brokers"], showBrokers],
   [["clients"], showClients],
   [["clients", ":"], showClient],
+  [["subjects"], showSubjects],
+  [["subjects", ":"], showSubject],
 ];
 
 const place = document.getElementById("view");

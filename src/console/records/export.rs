@@ -113,7 +113,7 @@ impl Export {
         loop {
             let mut records = self.reader.read(ROWS, Duration::MAX).await?;
             if let Some(registry) = self.console.options.registry.as_ref().filter(|_| self.is_decoded) {
-                decode(&mut records, registry, WHOLE).await;
+                decode(&mut records, &self.topic.name, registry, WHOLE).await;
             }
             if !records.is_empty() {
                 return Ok(Some(self.format.lines(&records)));

@@ -115,7 +115,7 @@ pub(super) async fn get(
     if let Some(registry) = &console.options.registry {
         // A registry that does not answer delays the records for a moment only.
         tokio::select! {
-            () = record::decode(&mut records, registry, PREVIEW) => {}
+            () = record::decode(&mut records, &topic.name, registry, PREVIEW) => {}
             () = clock.sleep(SOON) => {}
         }
     }

@@ -66,7 +66,7 @@ pub(in crate::console) async fn get(
         let mut shown = [Record::new(partition, &record, WHOLE)];
         if let Some(registry) = &console.options.registry {
             tokio::select! {
-                () = decode(&mut shown, registry, WHOLE) => {}
+                () = decode(&mut shown, &name, registry, WHOLE) => {}
                 () = console.admin().network().doors().clock.sleep(SOON) => {}
             }
         }

@@ -127,9 +127,14 @@ impl Encoded {
     ///
     /// # Errors
     /// Why it cannot be read.
-    async fn decode(&self, registry: &RegistryClient, cut: Cut) -> Result<Option<(Data, String)>, String> {
+    async fn decode(
+        &self,
+        registry: &RegistryClient,
+        subject: &str,
+        cut: Cut,
+    ) -> Result<Option<(Data, String)>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
-        let schema = registry.schema(&key).await.map_err(|error| format!("{key}: {error}"))?;
+        let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
         let text = json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not fit: {reason}"))?;
         if matches!(*schema.parsed, Parsed::Json(_))
             && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
@@ -143,15 +148,16 @@ impl Encoded {
 }
 
 /// Shows the keys and values of these records as JSON, if the registry has their schemas. Otherwise their bytes are shown.
-pub(super) async fn decode(records: &mut [Record], registry: &RegistryClient, cut: Cut) {
+pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, cut: Cut) {
+    let (of_keys, of_values) = (format!("{topic}-key"), format!("{topic}-value"));
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some((data, schema))) = encoded.decode(registry, cut).await
+            && let Ok(Some((data, schema))) = encoded.decode(registry, &of_keys, cut).await
         {
             (record.key, record.key_schema) = (Some(data), Some(schema));
         }
         let Some(encoded) = record.encoded.take() else { continue };
-        match encoded.decode(registry, cut).await {
+        match encoded.decode(registry, &of_values, cut).await {
             Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),

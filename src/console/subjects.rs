@@ -1,0 +1,145 @@
+//! `/api/subjects` and `/api/subject`: the subjects of the schema registry, their versions, and what each has changed.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::answer::{Page, Params, Problem, Rows};
+use super::{Console, PATIENCE};
+use crate::registry::client::RegistryError;
+use crate::registry::{Definition, SchemaType};
+
+/// How many lines of a schema are shown.
+const MOST_LINES: usize = 5_000;
+/// How many pairs of lines are compared. If there are more, all lines between the equal ends count as changed.
+const MOST_PAIRS: usize = 4_000_000;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Wanted {
+    /// A part of the names, in any case.
+    search: Option<String>,
+    name: Option<String>,
+    /// The latest one if it is not given.
+    version: Option<i64>,
+}
+
+/// A version of a subject.
+#[derive(Debug, Serialize)]
+pub(super) struct Version {
+    /// The numbers of all versions.
+    versions: Vec<i64>,
+    version: i64,
+    /// The version that it is compared with.
+    before: Option<i64>,
+    id: i32,
+    format: String,
+    references: Vec<Value>,
+    /// The lines of both versions, each with `+` if it is new, `-` if it is gone, and otherwise a blank.
+    lines: Vec<(char, String)>,
+    is_cut: bool,
+}
+
+impl Console {
+    /// Waits for a request to the registry, but not longer than [`PATIENCE`].
+    async fn ask_registry<T>(&self, asking: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
+        tokio::select! {
+            answer = asking => answer.map_err(|error| match error.is_missing() {
+                true => Problem::missing(error.to_string()),
+                false => Problem::failed(error.to_string()),
+            }),
+            () = self.admin.network().doors().clock.sleep(PATIENCE) => {
+                Err(Problem::failed(format!("the schema registry did not answer within {PATIENCE:?}")))
+            }
+        }
+    }
+}
+
+/// Answers `GET /api/subjects`; with null if the console has no registry.
+pub(super) async fn list(
+    State(console): State<Arc<Console>>,
+    Params(wanted): Params<Wanted>,
+    Params(page): Params<Page>,
+) -> Result<Json<Option<Rows<String>>>, Problem> {
+    let Some(registry) = &console.options.registry else { return Ok(Json(None)) };
+    let (mut names, search) = (console.ask_registry(registry.subjects()).await?, wanted.search.unwrap_or_default());
+    let search = search.to_lowercase();
+    names.retain(|name| name.to_lowercase().contains(&search));
+    names.sort_unstable();
+    Ok(Json(Some(Rows { total: names.len(), rows: page.of(names) })))
+}
+
+/// Answers `GET /api/subject`.
+pub(super) async fn get(
+    State(console): State<Arc<Console>>,
+    Params(wanted): Params<Wanted>,
+) -> Result<Json<Version>, Problem> {
+    let registry =
+        console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;
+    let name = wanted.name.ok_or_else(|| Problem::invalid("name is missing: it must be that of a subject"))?;
+    let versions = console.ask_registry(registry.version_numbers(&name)).await?;
+    let version = wanted.version.or(versions.last().copied());
+    let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
+    let (id, schema) = console.ask_registry(registry.version(&name, version)).await?;
+    let before = versions.iter().copied().rfind(|number| *number < version);
+    let new = shown(&schema);
+    let old = match before {
+        Some(before) => shown(&console.ask_registry(registry.version(&name, before)).await?.1),
+        None => new.clone(),
+    };
+    let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
+    let is_cut = lines.len() > MOST_LINES;
+    lines.truncate(MOST_LINES);
+    let references = schema.references.iter().map(|reference| reference.to_json()).collect();
+    Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_cut }))
+}
+
+/// Returns a schema with one attribute a line.
+fn shown(schema: &Definition) -> String {
+    let json = serde_json::from_str::<Value>(&schema.text).ok().filter(|_| schema.kind != SchemaType::Protobuf);
+    json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
+}
+
+/// Returns the lines of two texts with as few of them added and removed as possible.
+fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
+    let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
+    let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
+    let (gone, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    // The number of lines that both have from each pair of positions on.
+    let width = added.len() + 1;
+    let mut shared = vec![0u16; if gone.len() * width <= MOST_PAIRS { (gone.len() + 1) * width } else { 0 }];
+    for (row, one) in gone.iter().enumerate().rev().filter(|_| gone.len() * width <= MOST_PAIRS) {
+        for (column, other) in added.iter().enumerate().rev() {
+            let at = row * width + column;
+            shared[at] = if one == other { shared[at + width + 1] + 1 } else { shared[at + width].max(shared[at + 1]) };
+        }
+    }
+    let mut lines: Vec<(char, &str)> = old[..start].iter().map(|line| (' ', *line)).collect();
+    let (mut row, mut column) = (0, 0);
+    loop {
+        let at = row * width + column;
+        let line = match (gone.get(row), added.get(column)) {
+            (Some(one), Some(other)) if one == other => (' ', *one),
+            (Some(one), other) if other.is_none() || shared.get(at + width) >= shared.get(at + 1) => ('-', *one),
+            (_, Some(other)) => ('+', *other),
+            _ => break,
+        };
+        (row, column) = (row + usize::from(line.0 != '+'), column + usize::from(line.0 != '-'));
+        lines.push(line);
+    }
+    lines.extend(new[new.len() - end..].iter().map(|line| (' ', *line)));
+    lines.into_iter().map(|(mark, line)| (mark, line.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_that_both_versions_have_are_not_marked() {
+        let lines = differences(&["a", "b", "c", "d", "e"], &["a", "x", "c", "e", "f"]);
+        assert_eq!(lines.iter().map(|(mark, line)| format!("{mark}{line}")).collect::<String>(), " a-b+x c-d e+f");
+    }
+}
