@@ -35,7 +35,6 @@ pub mod reassign;
 pub mod record_counts;
 pub mod replicas;
 pub mod share_groups;
-mod share_starts;
 mod soon;
 mod streams_groups;
 pub mod throttle;

@@ -80,9 +80,27 @@ impl Admin {
     /// # Errors
     /// The error of the group; GROUP_ID_NOT_FOUND if there is no such share group.
     pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
+        let mut jobs = self.stored_jobs(id).await?;
+        tokio::select! {
+            () = self.count_jobs(id, &mut jobs) => {}
+            () = self.network.doors().clock.sleep(COUNTING) => {}
+        }
+        Ok(jobs)
+    }
+
+    /// Returns the start offset of a share group in each partition that it reads: all records before it are finished.
+    ///
+    /// # Errors
+    /// The error of the group, or of any partition.
+    pub async fn share_start_offsets(&self, id: &str) -> Result<BTreeMap<TopicPartition, Offset>> {
+        Ok(self.stored_jobs(id).await?.into_iter().map(|(partition, jobs)| (partition, jobs.start)).collect())
+    }
+
+    /// Returns what the coordinator knows of the jobs.
+    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
         let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
-        let mut jobs = offsets::retrying(&self.network, self.timeout, || async {
+        offsets::retrying(&self.network, self.timeout, || async {
             let context = || format!("offsets of share group {id}");
             let response = self.ask_coordinator(id, &request).await?;
             let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
@@ -103,12 +121,7 @@ impl Admin {
             }
             Ok(jobs)
         })
-        .await?;
-        tokio::select! {
-            () = self.count_jobs(id, &mut jobs) => {}
-            () = self.network.doors().clock.sleep(COUNTING) => {}
-        }
-        Ok(jobs)
+        .await
     }
 
     /// Adds the numbers that the leaders of the partitions have. They stay unknown if a leader does not report them.
