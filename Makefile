@@ -75,6 +75,7 @@ soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
 soak: $(DEMO) peers engines $(RELEASED)/.complete ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
+	$(PYTEST) -m soak --timeout 3000; \
 	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust; \
 	wait $$churn
 

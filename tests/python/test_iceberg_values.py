@@ -182,6 +182,7 @@ def as_sent(value: Any, kind: Any, notes: dict[str, Any]) -> Any:
     return found
 
 
+@pytest.mark.soak
 def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
     # DuckDB does not read commits from the future of a manual clock.
     with sl.Cluster(iceberg=True) as cluster, cluster.producer(linger_ms=0) as producer:

@@ -145,6 +145,7 @@ def without_branches(kind: Any, cell: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", seeds(25))
+@pytest.mark.soak
 def test_versions_of_avro_are_read_and_written_as_by_fastavro(new: Callable[[], Subject], seed: int) -> None:
     dice, names, topic = random.Random(seed), itertools.count(), new()
     schema, expected = record("Row", **{f"c{n}": avro_type(dice, 3, names) for n in range(4)}), []
@@ -230,6 +231,7 @@ def as_row(message: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", seeds(25))
+@pytest.mark.soak
 def test_protobuf_is_stored_read_and_written_as_by_google(new: Callable[[], Subject], seed: int) -> None:
     dice, keys, topic = random.Random(seed), itertools.count(), new()
     file = descriptor_pb2.FileDescriptorProto(name="default", syntax="proto3")
@@ -269,6 +271,7 @@ def holds(cell: Any, value: Any) -> bool:
 
 @pytest.mark.parametrize("seed", seeds(10))
 @pytest.mark.parametrize("form", ["json", "schema", "debezium"])
+@pytest.mark.soak
 def test_json_is_read_as_by_python(topic: Subject, form: str, seed: int) -> None:
     dice = random.Random(seed)
     values = [{"x": dice.random() * 1000, "row": random_object(dice, 3)} for _ in range(dice.choice([2, 5, 30]))]

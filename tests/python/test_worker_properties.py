@@ -252,12 +252,14 @@ def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES,
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_rules_hold_after_any_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 300 if IS_SOAK else 4)
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_rules_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:

@@ -173,6 +173,7 @@ def test_an_interrupted_loop_uses_up_no_delivery(cluster: sl.Cluster, topic: sl.
     assert seen == [(0, 1)] * 7
 
 
+@pytest.mark.soak
 def test_a_job_that_is_accepted_before_close_stays_done(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, ROUNDS)
     for offset in range(ROUNDS):
