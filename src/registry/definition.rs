@@ -173,6 +173,7 @@ pub fn guid_bytes(text: &str) -> Option<[u8; 16]> {
 
 /// A schema that was understood.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "there is one for each schema, which is shared")]
 pub enum Parsed {
     /// Avro.
     Avro(AvroSchema),

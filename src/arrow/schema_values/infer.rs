@@ -59,11 +59,14 @@ fn avro_columns(schemas: &[&AvroSchema], form: Form) -> Option<Fields> {
 /// A schema of the sample, and how its values become JSON if they do.
 type Found = (Arc<Parsed>, Option<AsJson>);
 
+/// A schema if the registry has it, and what was found for each index of a Protobuf message.
+type SeenSchema = (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>);
+
 /// What a sample of records has.
 struct Seen<'a> {
     schemas: &'a ValueSchemas,
     /// The schemas that the registry has, with the indexes of Protobuf messages.
-    found: BTreeMap<SchemaKey, (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>)>,
+    found: BTreeMap<SchemaKey, SeenSchema>,
     /// The fields of values in JSON.
     objects: Inference,
     changes: Changes,

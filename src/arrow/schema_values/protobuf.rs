@@ -49,7 +49,8 @@ impl<'s> Input<'s> {
             self.schema.fields(name, message).map(|it| (it.number.unsigned_abs(), it)).collect();
         let (mut out, mut reader) = (Vec::new(), Reader::new(bytes));
         // The single fields, by their oneof or their own number, each with the bytes of its pieces.
-        let mut singles: HashMap<(Option<usize>, u32), (u32, Value<'_>, Vec<u8>)> = HashMap::new();
+        type Single<'a> = (u32, Value<'a>, Vec<u8>);
+        let mut singles: HashMap<(Option<usize>, u32), Single<'_>> = HashMap::new();
         while let Some((number, value)) = next(&mut reader)? {
             let Some(field) = fields.get(&number) else { continue };
             if field.is_repeated() || matches!(field.kind, FieldType::Map(..)) {

@@ -168,6 +168,27 @@ async fn a_voter_that_lost_power_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_that_was_put_back_from_a_backup_catches_up() {
+    let mut quorum = Quorum::start(3, NEVER).await;
+    let leader = quorum.leader(&[1, 2, 3]).await;
+    let restored = quorum.others(leader)[0];
+    let mut backup = 0;
+    for name in ["before", "after"] {
+        backup = quorum.disks[&restored].operations();
+        make(&quorum.nodes[&leader], name).await.unwrap();
+        quorum.arrived(name).await;
+    }
+    quorum.kill(restored).await;
+    let disk = quorum.disks[&restored].crash(backup, &mut |count| count - 1);
+    quorum.disks.insert(restored, disk);
+    quorum.run(restored).await;
+    quorum.arrived("after").await;
+    soon(make(&quorum.nodes[&leader], "last")).await.unwrap();
+    quorum.arrived("last").await;
+    quorum.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     let mut quorum = Quorum::start(3, OFTEN).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
