@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
-from strandline.errors import KafkaError, MessageTooLargeError, RecordListTooLargeError
+from strandline.errors import InvalidRecordError, KafkaError, MessageTooLargeError, RecordListTooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -41,10 +41,19 @@ class DeadLetters:
         *larger, smallest = _letters(message, group_id, deliveries, reason)
         for letter in larger:
             try:
-                return await self._send(letter)
+                return await self._send_keyed(letter, place)
             except (MessageTooLargeError, RecordListTooLargeError) as error:
                 LOG.warning("the dead letter of %s is too large, so a part is left out: %s", place, error)
         return await self._send(smallest)
+
+    async def _send_keyed(self, letter: dict[str, Any], place: str) -> None:
+        """Send a letter. A compacted topic refuses one without a key, which then gets its origin as the key."""
+        try:
+            await self._send(letter)
+        except InvalidRecordError:
+            if letter["key"] is not None:
+                raise
+            await self._send({**letter, "key": place, "headers": [*letter["headers"], (PREFIX + "keyless", b"true")]})
 
     async def _send(self, letter: dict[str, Any]) -> None:
         while True:
@@ -83,11 +92,14 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()
     ]
     headers, omitted = [*message.headers, *added], PREFIX + "omitted"
-    yield {"key": message.key, "value": message.value, "headers": headers}
+    # `redrive` reads the original of a letter that is empty or cut, and recognizes it by this.
+    stamp = (PREFIX + "timestamp", str(message.timestamp).encode())
+    is_empty = message.key is None and message.value is None
+    yield {"key": message.key, "value": message.value, "headers": [*headers, stamp] if is_empty else headers}
     # Without a value it would be a tombstone.
-    yield {"key": message.key, "value": b"", "headers": [*headers, (omitted, b"value")]}
-    yield {"key": message.key, "value": b"", "headers": [*added, (omitted, b"value,headers")]}
-    yield {"key": b"", "value": b"", "headers": [*added[:-1], (omitted, b"value,headers,key,message")]}
+    yield {"key": message.key, "value": b"", "headers": [*headers, stamp, (omitted, b"value")]}
+    yield {"key": message.key, "value": b"", "headers": [*added, stamp, (omitted, b"value,headers")]}
+    yield {"key": b"", "value": b"", "headers": [*added[:-1], stamp, (omitted, b"value,headers,key,message")]}
 
 
 def _text(reason: Exception | str) -> str:

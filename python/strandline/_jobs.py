@@ -3,8 +3,8 @@
 The native queue has the lock of each job until it is decided, and hands all others back at the end.
 
 A job that kills the process cannot be noticed, but it loses a delivery each time. With half of its deliveries gone it
-runs alone, so that other jobs lose none with it. With its last delivery it goes to the dead-letter topic without a try,
-because the group would give it up after another crash.
+runs alone, with all its retries, so that it and other jobs lose none by each other. With its last delivery it goes to
+the dead-letter topic without a try, because the group would give it up after another crash.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from strandline._control import TICK, Control
 from strandline._runner import Runner
 from strandline._strandline import Job
+from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
     from strandline._pool import Rules
@@ -47,12 +48,16 @@ class JobRunner(Runner[Job]):
             if pool.is_full():
                 if not await pool.wait(pool.has_room):
                     await self._rescue()
+                    if native.ended:
+                        break
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
                 break
             elif job._is_last and self.dead_letters is not None:
                 await self._give_up_untried(job)
             else:
                 pool.add(job, alone=job._is_suspect)
+                if job._is_suspect:
+                    await self._wait_for(job)
         while not native.ended and not await pool.wait(pool.is_idle):
             await self._rescue()
 
@@ -80,6 +85,11 @@ class JobRunner(Runner[Job]):
         deadline = time.monotonic() + seconds
         while not self.ended.is_set() and time.monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
+
+    async def _wait_for(self, job: Job) -> None:
+        """Take no job until this one is decided. A crash while it waits for a retry would cost it a delivery."""
+        while not self.native.ended and not await self.pool.wait(lambda: job.decided or self.control.is_stopping):
+            await self._rescue()
 
     async def _rescue(self) -> None:
         """Write the dead letters of jobs that were locked ahead with their last delivery."""
@@ -112,6 +122,9 @@ class JobRunner(Runner[Job]):
         """Write the dead letter of a job, or reject it if there is no topic for that."""
         if job.decided and not job._awaits_letter:
             return
+        if isinstance(error, ClosedError) and self.native.ended:
+            # The client was closed with the handler's producer. That is no failure of the job, so it is handed back.
+            raise error
         if self.dead_letters is not None:
             await self._write_letter(job, "rejected by its handler" if error is None else error)
             return

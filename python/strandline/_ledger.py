@@ -52,10 +52,10 @@ class _Progress:
         # The messages that were done before this member got the partition, the last range first.
         self.inherited = inherited[::-1]
 
-    def commit(self) -> CommittedOffset:
+    def commit(self, also_done: int | None = None) -> CommittedOffset:
         # Other threads admit and finish messages meanwhile. In this order of reads, none seems done too early.
         inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
-        holes = sorted(offset for offset in self.open.copy() if offset < end)
+        holes = sorted(offset for offset in self.open.copy() if offset < end and offset != also_done)
         done = [(hole + 1, after - 1) for hole, after in pairwise([*holes, end]) if after > hole + 1]
         done += [(max(first, end), last) for first, last in inherited if last >= end]
         offset = holes[0] if holes else end
@@ -70,6 +70,8 @@ class Ledger:
         # The messages that the consumer has returned, and that are not admitted yet.
         self.inbox: list[Message] = []
         self._partitions: dict[Partition, _Progress] = {}
+        # The partitions whose position the program has set. What was done there before is done again.
+        self.sought: set[Partition] = set()
 
     def __contains__(self, partition: Partition) -> bool:
         """Return whether the partition has begun."""
@@ -86,7 +88,14 @@ class Ledger:
     def begin(self, partition: Partition, first: int, committed: CommittedOffset | None) -> None:
         """Begin with a partition at `first`, after the group's last commit unless the consumer has gone back."""
         inherited = listed(committed) if committed is not None and committed.offset <= first else []
-        self._partitions[partition] = _Progress(first, inherited)
+        self._partitions[partition] = _Progress(first, [] if partition in self.sought else inherited)
+
+    def seek(self, partitions: Iterable[Partition]) -> None:
+        """Note that the program has set the position in these partitions, so that no message is left out."""
+        for name in partitions:
+            self.sought.add(name)
+            if progress := self._partitions.get(name):
+                progress.inherited.clear()
 
     def admit(self) -> list[Message]:
         """Empty the inbox. Returns the messages that must be processed: the others are done already."""
@@ -116,6 +125,17 @@ class Ledger:
         """Return the offsets to commit."""
         return {TopicPartition(*name): progress.commit() for name, progress in self._partitions.copy().items()}
 
+    def offsets_with(self, message: Message) -> dict[TopicPartition, CommittedOffset]:
+        """Return the offset to commit in the partition of a message, if that is done too."""
+        name = TopicPartition(message.topic, message.partition)
+        progress = self._partitions.get(name)
+        return {} if progress is None else {name: progress.commit(message.offset)}
+
+    def is_open(self, message: Message) -> bool:
+        """Return whether a message is admitted and not done."""
+        progress = self._partitions.get((message.topic, message.partition))
+        return progress is not None and message.offset in progress.open
+
     def positions(self) -> dict[Partition, int]:
         """Return where the consumer must continue, for the partitions in which it has returned too much."""
         positions = {(message.topic, message.partition): message.offset for message in reversed(self.inbox)}
@@ -129,6 +149,7 @@ class Ledger:
         """Forget partitions that belong to another member."""
         names = set(partitions)
         self.inbox[:] = [message for message in self.inbox if (message.topic, message.partition) not in names]
+        self.sought -= names
         for name in names:
             self._partitions.pop(name, None)
 

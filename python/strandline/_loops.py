@@ -59,7 +59,7 @@ def _works_on(holder: Any, job: object) -> bool:
     kind = type(holder)
     if kind is CoroutineType:
         frame = holder.cr_frame
-        if frame is None or holder.cr_running:
+        if frame is None or holder.cr_running or _is_cancelled(holder):
             return False
         code = frame.f_code
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
@@ -68,3 +68,20 @@ def _works_on(holder: Any, job: object) -> bool:
         arguments = [*getattr(holder, "_args", ()), *getattr(holder, "_kwargs", {}).values()]
         return holder.is_alive() and any(argument is job for argument in arguments)
     return kind.__name__ == "_WorkItem" and not holder.future.done()
+
+
+def _is_cancelled(coroutine: object) -> bool:
+    """Return whether the task of a coroutine is cancelled, such as a heartbeat that has not noticed it yet."""
+    asyncio = sys.modules.get("asyncio")
+    if asyncio is None or asyncio._get_running_loop() is None:
+        return False
+    for task in asyncio.all_tasks():
+        awaited = task.get_coro()
+        while awaited is not None and awaited is not coroutine:
+            awaited = getattr(awaited, "cr_await", None)
+        if awaited is not None:
+            if hasattr(task, "cancelling"):
+                return bool(task.cancelling())
+            # Python 3.10 has no public way.
+            return bool(task._must_cancel or (task._fut_waiter is not None and task._fut_waiter.cancelled()))
+    return False

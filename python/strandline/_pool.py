@@ -11,6 +11,7 @@ import logging
 import threading
 import time
 from collections import deque
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from strandline._control import CURRENT, TICK, complete
@@ -22,12 +23,16 @@ if TYPE_CHECKING:
 
     from strandline._control import Control
     from strandline._schedule import Task
+    from strandline._strandline import Message
 
 LOG = logging.getLogger("strandline")
 # How many failed messages may wait for another try, for each worker.
 PATIENCE = 10
 # How long tasks whose handlers never suspend may keep the event loop, in seconds.
 SLICE = 0.02
+
+# The message of the handler that is running.
+IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
 
 
 class Worked(NamedTuple):
@@ -235,6 +240,7 @@ class Threads(Pool[M]):
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
             message = task.message
+            IN_WORK.set(message)
             try:
                 if task is self.schedule.alone:
                     complete(outcomes.isolate())
@@ -401,6 +407,7 @@ class Tasks(Pool[M]):
 
     async def _try(self, task: Task[M]) -> bool | None:
         message = task.message
+        IN_WORK.set(message)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
         try:

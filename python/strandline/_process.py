@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 from strandline import errors
 from strandline._control import CURRENT, TICK, Control, complete
 from strandline._ledger import Ledger, listed
-from strandline._pool import Rules
+from strandline._pool import IN_WORK, Rules
 from strandline._runner import Runner
 from strandline._strandline import AsyncConsumer, Message
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Callable, Container, Hashable
     from typing import Literal, TypeAlias
 
     from strandline._pool import Worked
@@ -46,7 +46,7 @@ REBALANCING = (
 
 
 class Processor(Runner[Message]):
-    """One call of `process`. The consumer calls `rebalanced`, `offsets` and `close_requested`."""
+    """One call of `process`. The consumer calls the public methods that `Runner` lacks."""
 
     # There should be work for all workers even if many messages have the same key.
     ahead = 1000
@@ -65,6 +65,8 @@ class Processor(Runner[Message]):
         self.next_commit = time.monotonic() + INTERVAL
         self.has_begun = False
         self.closes = False
+        # The last message whose handler has sent offsets to a transaction, by partition.
+        self.transacted: dict[tuple[str, int], Message] = {}
 
     async def feed(self) -> None:
         """Give the pool all messages, until the consumer is at its end and they are done."""
@@ -121,6 +123,20 @@ class Processor(Runner[Message]):
     def offsets(self) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets for `commit()` without arguments."""
         return self.ledger.offsets()
+
+    def transaction_offsets(self) -> dict[TopicPartition, CommittedOffset]:
+        """Return the offsets for `send_offsets(consumer)`. The transaction of a handler has the work of its message."""
+        message = IN_WORK.get()
+        if message is None or CURRENT.get() is not self.control:
+            return self.ledger.offsets()
+        self.transacted[message.topic, message.partition] = message
+        # No commit of the loop begins shortly before the next transaction, which it could overwrite.
+        self.next_commit = time.monotonic() + INTERVAL
+        return self.ledger.offsets_with(message)
+
+    def sought(self, partitions: list[TopicPartition]) -> None:
+        """Note that the program has set the position in these partitions."""
+        self.ledger.seek(partitions)
 
     def rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> object:
         """Handle a change of the assignment, and call the user's callback. Returns an awaitable for asyncio."""
@@ -196,20 +212,23 @@ class Processor(Runner[Message]):
         unread = [name for name in self.consumer.assignment() if name not in self.ledger] if self.group_id else []
         if unread and not self.control.is_abandoned:
             for name, known in (await self.pool.result(self.consumer.committed(unread))).items():
-                if listed(known):
+                if listed(known) and name not in self.ledger.sought:
                     self.ledger.begin(name, known.offset, known)
             await self._commit()
 
     async def _commit_if_due(self) -> None:
         if time.monotonic() >= self.next_commit:
-            error = await self._commit()
+            # A transaction may have committed a message whose handler has not returned yet.
+            ahead = {name for name, message in self.transacted.copy().items() if self.ledger.is_open(message)}
+            error = await self._commit(ahead)
             self.next_commit = time.monotonic() + INTERVAL
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
-    async def _commit(self) -> errors.KafkaError | None:
-        """Commit what is done. Returns the error if a later commit may succeed."""
-        offsets = {name: new for name, new in self.ledger.offsets().items() if new != self.committed.get(name)}
+    async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
+        """Commit what is done, except in these partitions. Returns the error if a later commit may succeed."""
+        offsets = {name: new for name, new in self.ledger.offsets().items() if name not in without}
+        offsets = {name: new for name, new in offsets.items() if new != self.committed.get(name)}
         if self.group_id is None or not offsets:
             return None
         try:

@@ -2,20 +2,41 @@
 
 from __future__ import annotations
 
+import os
+import signal
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic
 
-from strandline._control import Supervisor, complete, terminable
+from strandline._control import Supervisor, _Termination, complete, terminable
 from strandline._dead_letters import DeadLetters
 from strandline._pool import Tasks, Threads, Worked
 from strandline._progress import counted
 from strandline._schedule import M
+from strandline._strandline import _at_exit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from strandline._control import Control
     from strandline._pool import Pool, Rules
     from strandline.scan import Progress
+
+
+@contextmanager
+def _closing_clients(control: Control) -> Iterator[None]:
+    """Close all clients if SIGTERM ends the process after the block: producers may have unsent records."""
+    try:
+        yield
+    finally:
+        handler: object = signal.getsignal(signal.SIGTERM)
+        # The signal does not end the first process of a container.
+        if (
+            isinstance(handler, _Termination)
+            and handler.has_arrived
+            and handler.controls == [control]
+            and os.getpid() != 1
+        ):
+            _at_exit()
 
 
 class Runner(Generic[M]):
@@ -52,7 +73,7 @@ class Runner(Generic[M]):
     def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
         """Run the loop with threads. `names` are those of the progress bar and of its unit."""
         supervisor = self.supervisor or Supervisor(self.control)
-        with terminable(self.control):
+        with terminable(self.control), _closing_clients(self.control):
             try:
                 complete(self._prepare(dead_letter, producer))
                 with counted(progress, *names) as self.pool.report:
@@ -65,7 +86,7 @@ class Runner(Generic[M]):
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> Worked:
         """Run the loop with tasks."""
-        with terminable(self.control):
+        with terminable(self.control), _closing_clients(self.control):
             try:
                 await self._prepare(dead_letter, producer)
                 with counted(progress, *names) as self.pool.report:

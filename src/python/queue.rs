@@ -8,9 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pyo3::exceptions::{PyException, PyStopAsyncIteration, PySystemExit, PyValueError};
+use pyo3::exceptions::{PyException, PyGeneratorExit, PyStopAsyncIteration, PySystemExit, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use tokio::sync::watch;
 
 use strandline::client;
 use strandline::client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
@@ -54,7 +55,7 @@ pub(crate) fn make<'py>(
     let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
     let queue = Queue::new(source.doors()?, &values, config).map_err(errors::client)?;
-    let opened = Arc::new(Opened(queue));
+    let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false) });
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
     let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone(), run: OnceLock::new() };
@@ -63,16 +64,35 @@ pub(crate) fn make<'py>(
 
 /// Returns the configs of a producer for dead letters.
 pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
-    pyo3::types::IntoPyDict::into_py_dict(queue::redrive::PRODUCER, py)
+    pyo3::types::IntoPyDict::into_py_dict(queue::redrive::LETTERS, py)
 }
 
-struct Opened(Queue);
+struct Opened {
+    queue: Queue,
+    /// Whether `run` may have jobs in work.
+    is_running: watch::Sender<bool>,
+}
+
+impl Opened {
+    async fn close_now(self: Arc<Self>, within: Duration) {
+        // Without an answer in time, the brokers release the jobs when the connections end.
+        let _ = tokio::time::timeout(within, self.queue.close()).await;
+    }
+}
 
 impl Close for Opened {
+    /// Closes the queue with its client, after the jobs that `run` has in work.
     fn close(self: Arc<Self>, within: Duration) -> Closing {
         Box::pin(async move {
-            // Without an answer in time, the brokers release the jobs when the connections end.
-            let _ = tokio::time::timeout(within, self.0.close()).await;
+            let (began, mut running) = (Instant::now(), self.is_running.subscribe());
+            let is_running = *running.borrow();
+            if is_running {
+                self.queue.stop();
+                let ended = async { running.wait_for(|is_running| !is_running).await.is_ok() };
+                let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
+                self.queue.hand_back();
+            }
+            self.close_now(within.saturating_sub(began.elapsed())).await;
         })
     }
 }
@@ -95,7 +115,7 @@ struct Run {
 
 impl NativeQueue {
     fn queue(&self) -> PyResult<&Queue> {
-        Ok(&self.opened.get()?.0)
+        Ok(&self.opened.get()?.queue)
     }
 
     /// Returns the next job if it has arrived.
@@ -218,8 +238,10 @@ impl NativeQueue {
     }
 
     /// Note that `run` begins. The queue is closed when it ends.
-    fn begin_run(&self, has_dead_letters: bool) {
+    fn begin_run(&self, has_dead_letters: bool) -> PyResult<()> {
         self.run.get_or_init(|| Run { has_dead_letters });
+        self.opened.get()?.is_running.send_replace(true);
+        Ok(())
     }
 
     /// Return a job that has arrived with its last delivery, also after `stop`.
@@ -241,17 +263,18 @@ impl NativeQueue {
     /// Hand all undecided jobs back, so that their deliveries do not count, and return no more.
     fn hand_back(&self) -> PyResult<()> {
         self.queue()?.hand_back();
+        self.opened.get()?.is_running.send_replace(false);
         Ok(())
     }
 
     /// Return an iterator that accepts each job at the next turn.
     fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
-        NativeJobs { queue: slf.clone().unbind(), current: Current::default() }
+        NativeJobs { queue: slf.clone().unbind(), place: Place::default() }
     }
 
     /// Like `jobs`, for asyncio.
     fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncJobs {
-        NativeAsyncJobs { queue: slf.clone().unbind(), current: Current::default() }
+        NativeAsyncJobs { queue: slf.clone().unbind(), place: Place::default() }
     }
 
     /// Create a producer for dead letters.
@@ -266,12 +289,12 @@ impl NativeQueue {
 
     /// Report the finished jobs, release the others and leave the group.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        runtime::wait(py, self.opened.get()?.clone().close(CLOSE))
+        runtime::wait(py, self.opened.get()?.clone().close_now(CLOSE))
     }
 
     /// Like `close`, for asyncio.
     fn close_later(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
-        let closing = slf.get().opened.get()?.clone().close(CLOSE);
+        let closing = slf.get().opened.get()?.clone().close_now(CLOSE);
         Ok(Call::raw(closing, nothing).whole().later("AsyncQueue.close", slf))
     }
 }
@@ -495,6 +518,50 @@ impl Current {
     }
 }
 
+/// Ends the last turn when no iterator can continue the loop.
+#[derive(Default)]
+struct Loop(Current);
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+/// An iterator's part in a loop. A `for` over an iterator that the program keeps gets another one for the same loop, because
+/// only the drop of an iterator shows that the body has raised.
+#[derive(Default)]
+struct Place {
+    of: Arc<Loop>,
+    is_shared: bool,
+}
+
+impl Place {
+    fn current(&self) -> &Current {
+        &self.of.0
+    }
+
+    fn share(&self) -> Place {
+        Place { of: self.of.clone(), is_shared: true }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if self.is_shared && Python::try_attach(has_raised).unwrap_or(false) {
+            self.current().end();
+        }
+    }
+}
+
+/// Returns whether an exception leaves a loop. The end of a generator is none: its caller may still work on the job.
+fn has_raised(py: Python<'_>) -> bool {
+    let Some(error) = PyErr::take(py) else { return false };
+    let has_raised = !error.is_instance_of::<PyGeneratorExit>(py);
+    error.restore(py);
+    has_raised
+}
+
 /// Returns the number of references to a job.
 fn references(job: &Bound<'_, Job>) -> isize {
     #[allow(deprecated)]
@@ -517,26 +584,20 @@ fn after_loop(py: Python<'_>) -> Decision {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub(crate) struct NativeJobs {
     queue: Py<NativeQueue>,
-    current: Current,
+    place: Place,
 }
 
 #[pymethods]
 impl NativeJobs {
-    fn __iter__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __iter__(&self, py: Python<'_>) -> Self {
+        NativeJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<Job>>> {
-        self.current.turn(py)?;
+        self.place.current().turn(py)?;
         let job = NativeQueue::awaited(self.queue.bind(py), None)?;
-        job.iter().for_each(|job| self.current.set(py, job));
+        job.iter().for_each(|job| self.place.current().set(py, job));
         Ok(job)
-    }
-}
-
-impl Drop for NativeJobs {
-    fn drop(&mut self) {
-        self.current.end();
     }
 }
 
@@ -544,22 +605,16 @@ impl Drop for NativeJobs {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub(crate) struct NativeAsyncJobs {
     queue: Py<NativeQueue>,
-    current: Current,
+    place: Place,
 }
 
 #[pymethods]
 impl NativeAsyncJobs {
-    fn __aiter__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __aiter__(&self, py: Python<'_>) -> Self {
+        NativeAsyncJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
 
     fn __anext__(&self, py: Python<'_>) -> PyResult<Coroutine> {
-        NativeQueue::later(self.queue.bind(py), "AsyncQueue.__anext__", None, Some(self.current.clone()))
-    }
-}
-
-impl Drop for NativeAsyncJobs {
-    fn drop(&mut self) {
-        self.current.end();
+        NativeQueue::later(self.queue.bind(py), "AsyncQueue.__anext__", None, Some(self.place.current().clone()))
     }
 }

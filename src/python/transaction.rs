@@ -158,7 +158,8 @@ faces! {
         /// consumer : Consumer or AsyncConsumer
         ///     With a `group_id` and `enable_auto_commit=False`.
         /// offsets : dict or Message, optional
-        ///     As in `Consumer.commit`. By default the offsets after all returned messages.
+        ///     As in `Consumer.commit`. By default the offsets after all returned messages; in a handler of
+        ///     `Consumer.process`, those of its partition with its message as done.
         ///
         /// Raises
         /// ------

@@ -1,18 +1,20 @@
 //! Sends the dead letters of a group back to the partitions that they came from.
 //!
 //! A letter names its origin in the headers `__dlq.errors.*`, whether a worker or the broker wrote it. The consumer group
-//! `GROUP.redrive` stores how far the dead-letter topic was sent back, so a second call sends only new letters.
+//! `GROUP.redrive` stores how far the dead-letter topic was sent back, so a second call sends only new letters. Each call
+//! is a member of that group, so calls at the same time share the partitions.
 //!
 //! Crash: the offset is committed after the brokers have acknowledged the records. The last letters may be sent twice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::client::admin::Admin;
-use crate::client::consumer::{Consumer, FetchedBatch};
+use crate::client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
 use crate::client::fetch::FetchBatches;
 use crate::client::offsets::CommittedOffset;
-use crate::client::producer::{Delivery, Producer, Record};
+use crate::client::producer::{Producer, Record};
 use crate::client::{ClientError, Result};
 use crate::common::ids::{Offset, TopicPartition};
 use crate::protocol::ErrorCode;
@@ -21,21 +23,30 @@ use crate::record::{Header, RecordView, batches};
 /// How the headers begin that a dead letter has in addition to those of its record.
 const PREFIX: &[u8] = b"__dlq.errors.";
 /// The configs of the consumer of [`redrive`].
-pub const CONSUMER: [(&str, &str); 4] = [
+pub const CONSUMER: [(&str, &str); 6] = [
     ("auto.offset.reset", "earliest"),
     ("enable.auto.commit", "false"),
     ("allow.auto.create.topics", "false"),
     ("isolation.level", "read_committed"),
+    // The next call waits this long for one that was interrupted.
+    ("session.timeout.ms", "10000"),
+    ("heartbeat.interval.ms", "500"),
 ];
-/// The configs of a producer that writes dead letters or sends them back. Only the topic limits the size of a record.
-pub const PRODUCER: [(&str, &str); 2] = [("max.request.size", "104857600"), ("buffer.memory", "134217728")];
+/// The configs of a producer that writes dead letters. Only the topic limits the size of a record.
+pub const LETTERS: [(&str, &str); 2] = [("max.request.size", "104857600"), ("buffer.memory", "134217728")];
+/// The configs of the producer of [`redrive`]. A record may fit its topic only compressed, and every client reads gzip.
+pub const PRODUCER: [(&str, &str); 4] = [LETTERS[0], LETTERS[1], ("compression.type", "gzip"), ("linger.ms", "0")];
+/// The errors with which a topic refuses one record, at each attempt.
+const REFUSALS: [ErrorCode; 3] =
+    [ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::RECORD_LIST_TOO_LARGE, ErrorCode::INVALID_RECORD];
 
 /// The result of [`redrive`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Redriven {
     /// The number of letters that were sent back.
     pub sent: u64,
-    /// The number of letters that were not: their partition is deleted, or they lack their record and it is deleted.
+    /// The number of letters that were not: their partition is deleted or refuses them, or they lack their record and it
+    /// is deleted.
     pub skipped: u64,
 }
 
@@ -62,38 +73,96 @@ pub async fn redrive(
     let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), crate::client::offsets::LATEST));
     // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
     let ends = consumer.list_offsets(&latest.collect()).await?;
-    let mut redriven = Redriven::default();
-    for (partition, end) in ends {
-        consumer.assign([partition.clone()])?;
-        while consumer.position(&partition, admin.timeout()).await? < end.offset {
-            let polled = consumer.poll(None, std::time::Duration::from_millis(100)).await?;
-            let mut deliveries = Vec::new();
-            let letters: Vec<RecordView<'_>> = polled.batches.iter().flat_map(FetchedBatch::records).collect();
-            for letter in letters {
-                if letter.offset >= end.offset || header(&letter, "group") != Some(group) {
-                    continue;
-                }
-                let origin = origin(&letter).filter(|(name, _)| {
-                    counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
-                });
-                match send_back(admin, producer, &letter, origin).await? {
-                    Some(delivery) => deliveries.push(delivery),
-                    None => {
-                        redriven.skipped += 1;
-                        let offset = letter.offset;
-                        tracing::warn!("{partition} at offset {offset} is not sent back: its origin no longer exists");
-                    }
-                }
+    let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
+    let mut call = Redrive { admin, producer, group, counts, ends, redriven: Redriven::default() };
+    consumer.subscribe([topic])?;
+    let ended = call.run(consumer).await;
+    consumer.unsubscribe().await;
+    ended.map(|()| call.redriven)
+}
+
+/// One call of [`redrive`].
+struct Redrive<'a> {
+    admin: &'a Admin,
+    producer: &'a Producer,
+    group: &'a str,
+    /// The number of partitions of each topic.
+    counts: HashMap<String, i32>,
+    /// The ends of the dead-letter topic when the call began.
+    ends: HashMap<TopicPartition, Offset>,
+    redriven: Redriven,
+}
+
+impl Redrive<'_> {
+    /// Sends the letters of the partitions that the group assigns to this member.
+    async fn run(&mut self, consumer: &mut Consumer) -> Result<()> {
+        let mut is_assigned = false;
+        while !(is_assigned && self.is_at_end(consumer).await?) {
+            let polled = consumer.poll(None, Duration::from_millis(100)).await?;
+            if let Some(event) = polled.events.last() {
+                is_assigned = matches!(event, RebalanceEvent::Assigned(_));
             }
-            for delivery in deliveries {
-                delivery.await?;
-                redriven.sent += 1;
+            let mut passed = HashMap::new();
+            let sent = self.send_all(&polled.batches, &mut passed).await;
+            // Also after an error, so that the next call does not repeat the letters before it.
+            if !passed.is_empty() {
+                consumer.commit(Some(passed)).await?;
             }
-            let next = consumer.position(&partition, admin.timeout()).await?.min(end.offset);
-            consumer.commit(Some(HashMap::from([(partition.clone(), CommittedOffset::new(next))]))).await?;
+            sent?;
         }
+        Ok(())
     }
-    Ok(redriven)
+
+    fn end(&self, partition: &TopicPartition) -> Offset {
+        self.ends.get(partition).copied().unwrap_or(0)
+    }
+
+    async fn is_at_end(&self, consumer: &mut Consumer) -> Result<bool> {
+        for partition in consumer.assignment() {
+            if consumer.position(&partition, self.admin.timeout()).await? < self.end(&partition) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends the letters one after the other, so that none is sent after one that fails. `passed` gets the offsets to commit.
+    async fn send_all(
+        &mut self,
+        batches: &[FetchedBatch],
+        passed: &mut HashMap<TopicPartition, CommittedOffset>,
+    ) -> Result<()> {
+        for batch in batches {
+            let partition = TopicPartition::clone(batch.partition());
+            let end = self.end(&partition);
+            let letters: Vec<RecordView<'_>> = batch.records().filter(|letter| letter.offset < end).collect();
+            for letter in letters {
+                if header(&letter, "group") == Some(self.group) {
+                    self.send_one(&partition, &letter).await?;
+                }
+                passed.insert(partition.clone(), CommittedOffset::new(letter.offset + 1));
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_one(&mut self, partition: &TopicPartition, letter: &RecordView<'_>) -> Result<()> {
+        let origin = origin(letter).filter(|(name, _)| {
+            self.counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
+        });
+        let reason = match send_back(self.admin, self.producer, letter, origin).await {
+            Ok(true) => {
+                self.redriven.sent += 1;
+                return Ok(());
+            }
+            Ok(false) => "its origin no longer exists".to_owned(),
+            Err(error) if error.code().is_some_and(|code| REFUSALS.contains(&code)) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+        self.redriven.skipped += 1;
+        tracing::warn!("{partition} at offset {} is not sent back: {reason}", letter.offset);
+        Ok(())
+    }
 }
 
 /// Returns the number of partitions of each topic.
@@ -104,9 +173,16 @@ async fn partition_counts(admin: &Admin) -> Result<HashMap<String, i32>> {
     Ok(view.topics.values().map(|topic| (topic.name.to_string(), count(topic.partitions.len()))).collect())
 }
 
-/// Returns the text of the last header `__dlq.errors.NAME`.
+/// Returns the index at which a letter's own headers begin. Its record may be a letter too, with such headers before them.
+fn own_headers(letter: &RecordView<'_>) -> usize {
+    let keys: Vec<&[u8]> = letter.headers.map(|header| header.key).collect();
+    keys.iter().rposition(|key| key.strip_prefix(PREFIX) == Some("topic".as_bytes())).unwrap_or(0)
+}
+
+/// Returns the text of a letter's own header `__dlq.errors.NAME`.
 fn header<'a>(letter: &RecordView<'a>, name: &str) -> Option<&'a str> {
-    let headers = letter.headers.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
+    let own = letter.headers.skip(own_headers(letter));
+    let headers = own.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
     std::str::from_utf8(headers.last()?.value?).ok()
 }
 
@@ -116,44 +192,51 @@ fn origin(letter: &RecordView<'_>) -> Option<(TopicPartition, Offset)> {
     Some((partition, header(letter, "offset")?.parse().ok()?))
 }
 
-/// Sends a letter's record. If the letter lacks it, it is read from its topic. Returns `None` if it is not there any more.
+/// Sends a letter's record. If the letter lacks it, it is read from its topic. Returns `false` if it is not there any more.
 async fn send_back(
     admin: &Admin,
     producer: &Producer,
     letter: &RecordView<'_>,
     origin: Option<(TopicPartition, Offset)>,
-) -> Result<Option<Delivery>> {
-    let Some((partition, offset)) = origin else { return Ok(None) };
+) -> Result<bool> {
+    let Some((partition, offset)) = origin else { return Ok(false) };
     if header(letter, "omitted").is_none() && (letter.key.is_some() || letter.value.is_some()) {
-        return send(producer, &partition, letter).await.map(Some);
+        let own = own_headers(letter);
+        let kept = letter.headers.enumerate().filter(|(index, header)| *index < own || !header.key.starts_with(PREFIX));
+        let headers: Vec<Header<'_>> = kept.map(|(_, header)| header).collect();
+        let key = letter.key.filter(|_| header(letter, "keyless").is_none());
+        return send(producer, &partition, key, letter.value, &headers).await.map(|()| true);
     }
     let fetch =
         FetchBatches { partition: partition.clone(), offset, max_bytes: 1, read_committed: false, check_crcs: true };
     let fetched = match fetch.fetch(admin.network(), admin.timeout()).await {
-        Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(None),
+        Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(false),
         fetched => fetched?,
     };
     let Some(Ok(size)) = batches(&fetched.batches).next().map(|batch| batch.map(|batch| batch.size_in_bytes())) else {
-        return Ok(None);
+        return Ok(false);
     };
     let batch = FetchedBatch::new(&Arc::new(partition.clone()), fetched.batches.slice(..size), offset);
     let batch = batch.map_err(|error| ClientError::invalid(format!("{partition} at offset {offset}: {error}")))?;
     let record = batch.as_ref().and_then(|batch| batch.records().next()).filter(|record| record.offset == offset);
-    match record {
-        Some(record) => send(producer, &partition, &record).await.map(Some),
-        None => Ok(None),
-    }
+    // In a topic that was deleted and created again, another record has this offset.
+    let timestamp = header(letter, "timestamp").and_then(|text| text.parse::<i64>().ok());
+    let Some(record) = record.filter(|record| timestamp.is_none_or(|timestamp| timestamp == record.timestamp)) else {
+        return Ok(false);
+    };
+    let headers: Vec<Header<'_>> = record.headers.collect();
+    send(producer, &partition, record.key, record.value, &headers).await.map(|()| true)
 }
 
-async fn send(producer: &Producer, partition: &TopicPartition, record: &RecordView<'_>) -> Result<Delivery> {
-    let headers: Vec<Header<'_>> = record.headers.filter(|header| !header.key.starts_with(PREFIX)).collect();
-    let record = Record {
-        topic: &partition.topic,
-        partition: Some(partition.partition),
-        timestamp: None,
-        key: record.key,
-        value: record.value,
-        headers: &headers,
-    };
-    producer.send_async(&record).await
+async fn send(
+    producer: &Producer,
+    partition: &TopicPartition,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: &[Header<'_>],
+) -> Result<()> {
+    let record =
+        Record { topic: &partition.topic, partition: Some(partition.partition), timestamp: None, key, value, headers };
+    producer.send_async(&record).await?.await?;
+    Ok(())
 }

@@ -11,7 +11,7 @@
 //! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
 //! | topics without a group | partitions looked up at once | by the first task that waits: see [`Inner::resolve`] |
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -47,6 +47,8 @@ pub(super) struct Buffer {
     next: usize,
     /// Rebalances that were not passed to the callbacks yet.
     pub(super) events: VecDeque<RebalanceEvent>,
+    /// The partitions in which the program has set the position. `process` leaves out none of their messages.
+    pub(super) sought: HashSet<TopicPartition>,
 }
 
 impl Buffer {
@@ -415,7 +417,18 @@ fn busy() -> ClientError {
 }
 
 impl Close for Inner {
+    /// Closes the consumer with its client, after the messages that `process` has in work.
     fn close(self: Arc<Self>, within: Duration) -> Closing {
+        let processing = self.processing.borrow().clone();
+        let Some(processing) = processing else { return self.close_now(within) };
+        processing.must_close.store(true, Ordering::Release);
+        Box::pin(self.close_when_processed(within))
+    }
+}
+
+impl Inner {
+    /// Closes the consumer, even if `process` is running.
+    pub(super) fn close_now(self: Arc<Self>, within: Duration) -> Closing {
         self.closed.store(true, Ordering::Release);
         self.closing.notify_waiters();
         Box::pin(async move {

@@ -173,7 +173,7 @@ pub(super) fn group_offsets(
         let kind = consumer.get_type().name()?;
         return Err(PyTypeError::new_err(format!("consumer is {kind}: it must be a Consumer or an AsyncConsumer")));
     };
-    let offsets = inner.offsets_to_commit(consumer.py(), offsets)?;
+    let offsets = inner.offsets_to_send(consumer.py(), offsets)?;
     Ok(async move {
         let reader = inner.acquire_resolved().await?;
         let no_group = || ClientError::invalid("the consumer has no group: create it with group_id");

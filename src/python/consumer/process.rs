@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -21,8 +22,7 @@ use crate::call::faces;
 use crate::coroutine::{Coroutine, Step};
 use crate::producer::{AsyncProducer, Producer};
 use crate::queue::letter_configs;
-use crate::runtime::Close;
-use crate::types::Named;
+use crate::types::{self, Named};
 use crate::{convert, errors, runtime};
 
 /// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
@@ -31,6 +31,8 @@ pub(super) struct Processing {
     processor: Py<PyAny>,
     /// The interval in which the consumer commits by itself afterwards.
     auto_commit: Option<Duration>,
+    /// Set when the consumer's client is closed. The next poll passes that to the processor.
+    pub(super) must_close: AtomicBool,
 }
 
 /// One call of `_poll`.
@@ -51,6 +53,7 @@ impl Polling {
 
     /// Moves the fetched messages to the inbox. Returns what to wait for next; `None` if the call is over.
     fn step(&mut self, py: Python<'_>) -> PyResult<Option<BoxFuture<'static, client::Result<Advanced>>>> {
+        self.inner.update_processor(py)?;
         let has_waited = std::mem::replace(&mut self.has_waited, true);
         let Some(inbox) = &self.inbox else {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
@@ -95,15 +98,47 @@ impl Inner {
         let is_outside =
             self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
         Ok(async move {
-            if !is_outside {
-                return;
+            if is_outside {
+                self.close_when_processed(within).await;
             }
-            let (began, mut processing) = (Instant::now(), self.processing.subscribe());
-            let ended = async { processing.wait_for(Option::is_none).await.is_ok() };
-            // Messages that take longer are not committed.
-            let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
-            self.close(within.saturating_sub(began.elapsed())).await;
         })
+    }
+
+    /// Waits for the end of `process`, and closes the consumer.
+    pub(super) async fn close_when_processed(self: Arc<Self>, within: Duration) {
+        let (began, mut processing) = (Instant::now(), self.processing.subscribe());
+        let ended = async { processing.wait_for(Option::is_none).await.is_ok() };
+        // Messages that take longer are not committed.
+        let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
+        self.close_now(within.saturating_sub(began.elapsed())).await;
+    }
+
+    /// Passes the seeks of the program, and the end of the consumer's client, to the processor.
+    fn update_processor(&self, py: Python<'_>) -> PyResult<()> {
+        let processing = self.processing.borrow().clone();
+        let Some(processing) = processing else { return Ok(()) };
+        let processor = processing.processor.bind(py);
+        if processing.must_close.load(Ordering::Acquire) {
+            processor.call_method0("close_requested")?;
+        }
+        let sought: Vec<TopicPartition> = self.buffer.lock().sought.drain().collect();
+        if !sought.is_empty() {
+            processor.call_method1("sought", (types::partitions(py, &sought)?,))?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Inner::offsets_to_commit`], for a transaction: that of a handler includes the handler's message.
+    pub(super) fn offsets_to_send(
+        &self,
+        py: Python<'_>,
+        offsets: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
+        let own = self.processor(py).map(|processor| processor.call_method0("transaction_offsets")).transpose()?;
+        match offsets {
+            Some(_) => shared::offsets(offsets),
+            None => shared::offsets(own.as_ref()),
+        }
     }
 
     /// Sets the positions, and drops the fetched messages of these partitions.
@@ -128,7 +163,7 @@ faces! {
                 return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
             }
             let auto_commit = reader.set_auto_commit(None);
-            inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit })));
+            inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit, must_close: AtomicBool::new(false) })));
             inner.ends.lock().at.clear();
             Ok(reader.config().group_id.clone())
         }

@@ -99,7 +99,9 @@ impl Shared {
         let mut reader = inner.reader(py)?;
         let all = if partitions.is_empty() { reader.assignment() } else { partitions };
         seek(&mut reader, &all).map_err(errors::client)?;
-        inner.buffer.lock().forget(&all);
+        let mut buffer = inner.buffer.lock();
+        buffer.forget(&all);
+        buffer.sought.extend(all);
         Ok(())
     }
 
