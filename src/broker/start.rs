@@ -120,12 +120,13 @@ impl Broker {
         let runtime = tokio::runtime::Handle::current();
         let doors = Doors { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
         let node_id = rules::node_id(&properties);
+        let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
         let opening = {
             let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
             let opening = Opening {
                 node_id,
                 cluster_id,
-                alone: options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty(),
+                alone,
                 itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
                 now: clock.now(),
             };
@@ -196,7 +197,13 @@ impl Broker {
         let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
         let opening = {
             let (clock, metrics) = (node.clock.clone(), node.metrics.clone());
-            blocking(move || Ok(ReplicaManager::measured(dir, clock, metrics)?))
+            blocking(move || {
+                let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
+                if !alone {
+                    replicas.find_emptied_logs();
+                }
+                Ok(replicas)
+            })
         };
         let replicas = Arc::new(opening.await?);
         let for_segments = object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));

@@ -28,7 +28,7 @@ use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
 use super::segment::Segment;
-use crate::common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
+use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 
 /// The clean-shutdown file's name.
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -242,6 +242,17 @@ impl LogDir {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether a partition's folder has neither records nor a segment that begins at `offset` or later.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn is_empty_below(&self, partition: &TopicPartition, offset: Offset) -> Result<bool, StorageError> {
+        let path = self.path_of(partition);
+        let entries = self.fs().list(&path).map_err(StorageError::io("listing", &path))?;
+        let mut bases = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse::<Offset>().ok());
+        Ok(!bases.any(|base| base >= offset) && !self.holds_records(partition)?)
     }
 
     /// Returns the topic id in a partition's folder.

@@ -16,6 +16,23 @@ pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks:
 }
 
 impl ReplicaManager {
+    /// Counts a folder whose records are gone as a lost log. After an unclean shutdown no log is trusted anyway.
+    ///
+    /// Lists the folder of each partition with records, which only a broker with other replicas needs to do.
+    pub fn find_emptied_logs(&mut self) {
+        if self.has_lost_logs || !self.dir.was_clean() {
+            return;
+        }
+        let high_watermarks = self.kept.lock().high_watermarks.clone();
+        let mut with_records = high_watermarks.iter().filter(|(_, offset)| **offset > 0);
+        // A folder that cannot be read is reported when its log is opened.
+        let emptied = with_records.find(|(id, offset)| self.dir.is_empty_below(id, **offset).unwrap_or(false));
+        if let Some((partition, high_watermark)) = emptied {
+            tracing::error!(%partition, high_watermark, "the records in the folder of a partition are missing");
+            self.has_lost_logs = true;
+        }
+    }
+
     /// Returns whether the log dir was empty at the start, or lacked logs that it had.
     pub fn has_lost_logs(&self) -> bool {
         self.has_lost_logs

@@ -91,7 +91,7 @@ pub struct ReplicaManager {
 pub(super) struct Checkpoints {
     recovery_points: Offsets,
     log_starts: Offsets,
-    high_watermarks: Offsets,
+    pub(super) high_watermarks: Offsets,
     /// Written by the cleaner after it has compacted a log.
     pub(super) cleaned: Offsets,
 }

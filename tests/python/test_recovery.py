@@ -107,7 +107,12 @@ def test_no_lost_disk_or_log_takes_the_records_of_the_other_replicas(tmp_path: P
     def lose_the_tail(folder: Path) -> None:
         (folder / "orders-0" / f"{0:020}.log").write_bytes(b"")
 
-    rounds = [(sl.Broker.kill, lose_the_tail), (sl.Broker.stop, lose_the_log), (sl.Broker.kill, lose_the_disk)]
+    def lose_the_files(folder: Path) -> None:
+        for file in (folder / "orders-0").iterdir():
+            file.unlink()
+
+    kill, stop = sl.Broker.kill, sl.Broker.stop
+    rounds = [(kill, lose_the_tail), (stop, lose_the_log), (stop, lose_the_files), (kill, lose_the_disk)]
     with processes(tmp_path) as cluster:
         for count, (end, lose) in enumerate(rounds, 1):
             with cluster.producer(acks="all") as producer:
