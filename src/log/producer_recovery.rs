@@ -56,7 +56,7 @@ pub(super) struct Producers {
     indexed: Vec<AbortedTxn>,
     /// The offset of the snapshot, or -1 if there was none.
     snapshot_at: Offset,
-    /// Snapshots that are damaged, or that are ahead of the log's end.
+    /// Snapshots that are damaged, or that are outside the log.
     bad: Vec<PathBuf>,
 }
 
@@ -82,7 +82,8 @@ pub(super) fn find_producers(
         && let Some(offset) = snapshots.pop()
     {
         let path = producer_snapshot::path(dir, offset);
-        if offset > log_end {
+        // The batches between an older snapshot and the first segment are gone, so it cannot be brought up to date.
+        if offset > log_end || segments.first().is_some_and(|first| offset < first.base_offset()) {
             bad.extend(producer_snapshot::files(dir, offset));
             continue;
         }

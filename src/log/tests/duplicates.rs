@@ -104,3 +104,13 @@ fn a_producer_of_old_records_expires_by_the_time_of_its_last_append() {
     story.log.expire_producers(NOW + expiration);
     assert!(story.log.producers().is_empty());
 }
+
+#[test]
+fn a_follower_that_restarts_at_the_leaders_log_start_forgets_the_sequences_before_it() {
+    let mut story = Story::new(NOW);
+    story.restart(true);
+    story.log.truncate_fully_and_start_at(100, NOW).unwrap();
+    story.send(50..52, false);
+    story.restart(false);
+    story.send(50..52, true);
+}
