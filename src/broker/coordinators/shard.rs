@@ -14,6 +14,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +48,8 @@ pub(in crate::broker) struct Shard<C: Coordinator> {
     clock: SharedClock,
     /// Notified when the first deadline has changed.
     deadline: Notify,
+    /// Whether the last write has failed. Requests are retried quickly, so only the first failure is logged.
+    is_failing: AtomicBool,
 }
 
 struct ShardState<C: Coordinator> {
@@ -95,7 +98,8 @@ impl<C: Coordinator> Shard<C> {
         let (calls, called) = mpsc::unbounded_channel();
         let state = Mutex::new(ShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
         let (ended, deadline) = (Shutdown::new(), Notify::new());
-        let shard = Shard { state, partition, ended, written, calls, clock, deadline };
+        let shard =
+            Shard { state, partition, ended, written, calls, clock, deadline, is_failing: AtomicBool::new(false) };
         (Arc::new(shard), Inbox { writes, calls: called })
     }
 
@@ -207,10 +211,11 @@ impl<C: Coordinator> Shard<C> {
         })?;
         let admission = Admission { origin: Origin::Coordinator, guard, transaction_version };
         let appended = self.partition.append_admitted(batch, admission, now, true);
+        let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
         appended.map(|(_, replication)| replication).map_err(|error| {
             let code = error.code();
             // A producer may be fenced, or its transaction may have ended. The producer gets that error.
-            if transactional.is_none() {
+            if transactional.is_none() && !was_failing {
                 tracing::error!(partition = %self.partition.id(), %error, "could not write records of a coordinator");
             }
             code
