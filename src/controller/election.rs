@@ -1,4 +1,4 @@
-//! Elections: when a voter stands as a candidate, and how it wins on slow disks and slow links.
+//! Elections: when a voter becomes a candidate, and how it wins on slow disks and slow links.
 //!
 //! ```text
 //! no request of a leader   for the election timeout and a random time
