@@ -9,7 +9,7 @@
 //!        i32 coordinator epoch, i64 first offset of the open transaction (-1: none)                    46 bytes
 //! ```
 //! Only the last batch of each producer is kept, as in Kafka. The batches before it are in a file of their own:
-//! [`producer_history`](super::producer_history).
+//! [`producer_history`].
 //!
 //! Crash: a snapshot is written beside and renamed, at each roll and at a clean close. If one is missing or does not
 //! match its CRC, the previous one is used, and the batches after it are replayed.
