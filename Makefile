@@ -28,9 +28,9 @@ CROSS := $(VENV)/.cross
 ARM := aarch64-unknown-linux-gnu
 APPLE := aarch64-apple-darwin
 
-# Both packages, with the features that let the tests and their wheel share one compiled library.
+# All crates, with the features that let the tests and their wheel share what is compiled.
 ALL := --workspace --features test-util
-RUST := Cargo.toml Cargo.lock src/python/Cargo.toml $(shell find src -name '*.rs')
+RUST := Cargo.toml Cargo.lock $(shell find src -type f)
 PACKAGE := pyproject.toml $(shell find python -name '*.py*' -not -name '*.pyc')
 PY := python tests notebooks
 # `cargo fmt` does not find them, because the API table declares their modules.

@@ -16,14 +16,14 @@ use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType};
 use arrow_select::take::take;
+use strandline_client::ClientError;
+use strandline_client::producer::Record;
+use strandline_common::ids::Timestamp;
+use strandline_record::Header;
 
 use super::objects::{Objects, in_utc};
 use super::plan::{Recipe, TablePlan, Target, Unpacking, flat, scale, unpacking};
 use super::schema_values::WritesRows;
-use crate::client::ClientError;
-use crate::client::producer::Record;
-use crate::common::ids::Timestamp;
-use crate::record::Header;
 
 const MILLIS_OF_A_DAY: i64 = 86_400_000;
 

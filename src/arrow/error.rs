@@ -1,12 +1,11 @@
 //! The errors of reading a topic as a table, and of sending a table to one.
 
 use arrow_schema::ArrowError;
-
-use crate::client::ClientError;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::log::ReadError;
-use crate::record::BatchError;
-use crate::registry::client::RegistryError;
+use strandline_client::ClientError;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_log::ReadError;
+use strandline_record::BatchError;
+use strandline_registry::client::RegistryError;
 
 /// An error of a scan.
 #[derive(Debug, thiserror::Error)]

@@ -7,17 +7,17 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use strandline_client::fetch::{FetchBatches, FetchedBatches};
+use strandline_client::network::{Network, Wanted};
+use strandline_client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::shutdown::Shutdown;
+use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
 use super::ScanError;
 use super::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
-use crate::client::fetch::{FetchBatches, FetchedBatches};
-use crate::client::network::{Network, Wanted};
-use crate::client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use crate::common::shutdown::Shutdown;
-use crate::protocol::ErrorCode;
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
 const CHUNK: i32 = 8 << 20;

@@ -17,18 +17,18 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use strandline_client::ClientError;
+use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
+use strandline_client::network::Wanted;
+use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_protocol::ErrorCode;
 
 use super::ScanError;
 use super::json::count;
 use super::parts::ScanParts;
 use super::rows::{Finished, Rows};
 use super::schema::Shape;
-use crate::client::ClientError;
-use crate::client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
-use crate::client::network::Wanted;
-use crate::client::offsets::{CommittedOffset, EARLIEST, LATEST};
-use crate::common::ids::{Offset, TopicPartition, Uuid};
-use crate::protocol::ErrorCode;
 
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -405,8 +405,9 @@ impl Follow {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions};
+
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions};
 
     fn batch(partition: i32, rows: usize) -> FetchedBatch {
         let mut builder = BatchBuilder::new(BatchOptions::default());

@@ -6,9 +6,9 @@ use arrow_array::builder::{BinaryBuilder, StringBuilder};
 use arrow_array::{ArrayRef, ListArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::ArrowError;
+use strandline_record::Headers;
 
 use super::schema::{header_fields, header_item};
-use crate::record::Headers;
 
 /// Collects the headers of each record.
 pub(super) struct HeadersBuilder {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_schema::{FieldRef, Schema};
+use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::json::Inference;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
 use super::schema::{Binary, Column, Decoding, Inferred, OnError, Shape};
 use super::source::PartitionRange;
-use crate::common::ids::Offset;
 
 impl Scan {
     /// Infers the schema of JSON values from about `rows` records. They are from the beginning, the end and between of

@@ -17,11 +17,11 @@ use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_json::{EncoderFactory, EncoderOptions};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, TimeUnit};
 use parking_lot::Mutex;
+use strandline_client::ClientError;
+use strandline_registry::Parsed;
 
 use super::encoders;
 use super::schema_values::write_json::Checker;
-use crate::client::ClientError;
-use crate::registry::Parsed;
 
 /// How to create a JSON object.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 //! everything else. Another process opens the topic itself and combines both with [`Scan::of_parts`]. The topic's id is
 //! included, so that a topic that was deleted and created again is not mistaken for the one that was scanned.
 
-use crate::common::ids::Uuid;
+use strandline_common::ids::Uuid;
 
 use super::ScanError;
 use super::scan::Scan;

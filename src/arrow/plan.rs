@@ -16,14 +16,14 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
+use strandline_registry::SchemaType;
+use strandline_registry::client::RegistryClient;
 
 use super::SendError;
 use super::objects::ObjectRecipe;
 use super::schema_values::write::AvroRecipe;
 use super::schema_values::write_protobuf::ProtobufRecipe;
 use super::schema_values::{WritesRows, write_json};
-use crate::registry::SchemaType;
-use crate::registry::client::RegistryClient;
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

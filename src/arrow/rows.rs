@@ -9,6 +9,10 @@ use arrow_buffer::{Buffer, NullBufferBuilder};
 use arrow_cast::cast;
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use bytes::Bytes;
+use strandline_client::consumer::FetchedBatch;
+use strandline_client::consumer::batch::Aborted;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_record::{Batch, BatchError, RecordView, batches};
 
 use super::ScanError;
 use super::column::ColumnBuilder;
@@ -17,10 +21,6 @@ use super::json::{JsonBuilder, Misfit, Reason};
 use super::problems::Problems;
 use super::schema::{Column, Inferred, OnError, Shape};
 use super::schema_values::{KEY, SchemaBuilder};
-use crate::client::consumer::FetchedBatch;
-use crate::client::consumer::batch::Aborted;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::record::{Batch, BatchError, RecordView, batches};
 
 /// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
 /// have 32-bit positions.

@@ -12,16 +12,16 @@ use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
 use bytes::Bytes;
+use strandline_client::consumer::batch::Aborted;
+use strandline_common::clock::duration_millis;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_record::batches;
 
 use super::ScanError;
 use super::json::count;
 use super::rows::{Finished, Rows};
 use super::schema::{Binary, Inferred, Shape};
 use super::source::{Cursor, PartitionRange, SharedSource};
-use crate::client::consumer::batch::Aborted;
-use crate::common::clock::duration_millis;
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::record::batches;
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -287,7 +287,7 @@ impl Scan {
                     count += u64::try_from(batch.record_count()).unwrap_or(0);
                     continue;
                 }
-                for record in batch.body(crate::log::append::DECOMPRESSED_LIMIT).map_err(wrong)?.iter() {
+                for record in batch.body(strandline_log::append::DECOMPRESSED_LIMIT).map_err(wrong)?.iter() {
                     count += u64::from(range.contains(&record.map_err(wrong)?.offset));
                 }
             }

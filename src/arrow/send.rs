@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
+use strandline_client::ClientError;
+use strandline_client::producer::{Bulk, Record, bulk::BulkReport};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
 
 use super::SendError;
 use super::encode::Rows;
 use super::plan::TablePlan;
-use crate::client::ClientError;
-use crate::client::producer::{Bulk, Record, bulk::BulkReport};
-use crate::common::clock::SharedClock;
-use crate::common::ids::Timestamp;
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
 const SLICE: usize = 8192;

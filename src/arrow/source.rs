@@ -10,10 +10,10 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use strandline_log::{LogReader, ReadError, ReadOnlyDir, StorageError};
 
 use super::ScanError;
-use crate::common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use crate::log::{LogReader, ReadError, ReadOnlyDir, StorageError};
 
 /// The size of the chunks that a cursor over a log returns, in bytes.
 const CHUNK: usize = 8 << 20;
@@ -231,7 +231,7 @@ impl Cursor for LogCursor {
 
 /// Returns the offset after the last whole batch; `None` if there is none.
 pub(crate) fn last_batch_end(bytes: &[u8]) -> Option<Offset> {
-    crate::record::batches(bytes).map_while(Result::ok).last().map(|batch| batch.next_offset())
+    strandline_record::batches(bytes).map_while(Result::ok).last().map(|batch| batch.next_offset())
 }
 
 /// A source that several scans share.

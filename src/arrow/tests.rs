@@ -10,15 +10,15 @@ use arrow_array::types::{Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema};
 use proptest::prelude::*;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState};
 
 use super::scan::Position;
 use super::schema::OnError;
 use super::source::LocalPartition;
 use super::*;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::log::fs::memory::MemoryFs;
-use crate::log::{Handles, Log, LogConfig, LogOptions};
-use crate::record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState};
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -168,7 +168,7 @@ fn a_mapped_batch_is_read_without_a_copy() {
         partition: TopicPartition::new("t", 0),
         dir: dir.path().join("t-0"),
         config: LogConfig::default(),
-        handles: Handles::new(crate::log::fs::RealFs::shared(), 64),
+        handles: Handles::new(strandline_log::fs::RealFs::shared(), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -434,7 +434,7 @@ fn read_committed_excludes_aborted_records() {
         log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         if let Some(committed) = committed {
             let marker = EndTxnMarker { committed, coordinator_epoch: 0 }.build(NOW, 7, 0).unwrap();
-            log.append(marker, 0, crate::log::Origin::Coordinator, NOW).unwrap();
+            log.append(marker, 0, strandline_log::Origin::Coordinator, NOW).unwrap();
         }
     };
     transaction(&mut log, "kept", Some(true));

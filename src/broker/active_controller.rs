@@ -22,6 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
+use strandline_config::broker as key;
+use strandline_config::topic as topic_key;
+use strandline_controller::Applied;
+use strandline_controller::sessions::Sessions;
+use strandline_metadata::plan::{LogEnd, LogEnds};
+use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
 use super::Connection;
@@ -29,13 +36,6 @@ use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::peers::other_brokers::OtherBrokers;
 use super::peers::probe;
-use crate::common::ids::NodeId;
-use crate::config::broker as key;
-use crate::config::topic as topic_key;
-use crate::controller::Applied;
-use crate::controller::sessions::Sessions;
-use crate::metadata::plan::{LogEnd, LogEnds};
-use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
 const MOST_ELECTED_AT_ONCE: usize = 1_000;

@@ -7,14 +7,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use strandline_common::metrics::connections::OpenConnection;
+use strandline_common::principal::Principal;
+use strandline_protocol::{Frame, Str};
+use strandline_security::listener::Logins;
+use strandline_security::session::Session;
 
 use super::Listener;
 use super::refused_batches::RefusedBatches;
-use crate::common::metrics::connections::OpenConnection;
-use crate::common::principal::Principal;
-use crate::protocol::{Frame, Str};
-use crate::security::listener::Logins;
-use crate::security::session::Session;
 
 /// What happens in response to a request.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub struct Connection {
     /// the connection came from no listener.
     pub listener_name: Str,
     /// The login, if the listener requires one.
-    pub(crate) login: Option<Session>,
+    pub login: Option<Session>,
     /// When it was opened, on the socket clock.
     pub(super) since: Duration,
     /// The client's principal; `None` for the anonymous one.

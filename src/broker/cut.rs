@@ -11,14 +11,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use strandline_log::StorageError;
+use strandline_log::fs::FileSystem;
+use strandline_replica::{Partition, PartitionCut, ReplicaCut, ReplicaManager};
 
 use super::Broker;
 use super::coordinators::topics::InternalTopic;
 use super::schemas::SCHEMAS;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
-use crate::log::StorageError;
-use crate::log::fs::FileSystem;
-use crate::replica::{Partition, PartitionCut, ReplicaCut, ReplicaManager};
 
 /// An active segment with more bytes is closed before a cut, so that it is shared and not copied.
 const MOST_COPIED: u64 = 128 << 10;

@@ -9,15 +9,15 @@
 //! | there are none | it continues, and refuses requests that it cannot write or read for (KAFKA_STORAGE_ERROR) until the disk works again: its end would help no client |
 //!
 //! Any failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
-//! returns an error ([`WatchedFs`](crate::log::fs::watched::WatchedFs)).
+//! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
 
 use std::sync::Arc;
 
+use strandline_log::fs::SharedFs;
+use strandline_log::fs::watched::WatchedFs;
 use tokio::sync::watch;
 
 use super::Broker;
-use crate::log::fs::SharedFs;
-use crate::log::fs::watched::WatchedFs;
 
 /// The description of the last write or read that failed.
 #[derive(Debug, Clone, Default)]
@@ -44,7 +44,7 @@ impl Broker {
                 // This includes a failure from before the broker joined its cluster.
                 let failure = failures.borrow_and_update().clone();
                 if let Some(failure) = failure {
-                    let others = |image: &crate::metadata::Image| {
+                    let others = |image: &strandline_metadata::Image| {
                         image.brokers().any(|broker| broker.id != id && broker.is_active())
                     };
                     if controller.read(others) {

@@ -13,6 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use strandline_common::ids::Uuid;
+use strandline_config::broker as key;
+use strandline_config::listener::{self, Role};
+use strandline_metadata::Refusal;
+use strandline_metadata::image::BrokerImage;
+use strandline_metadata::plan::{self, Registration};
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
+use strandline_protocol::messages::broker_registration::{
+    BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
+};
+use strandline_replica::ReplicaManager;
+use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
@@ -20,20 +34,6 @@ use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::Partitions;
 use super::peers::to_controller::ToController;
-use crate::common::ids::Uuid;
-use crate::config::broker as key;
-use crate::config::listener::{self, Role};
-use crate::metadata::Refusal;
-use crate::metadata::image::BrokerImage;
-use crate::metadata::plan::{self, Registration};
-use crate::metadata::records::BrokerEndpoint;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
-use crate::protocol::messages::broker_registration::{
-    BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
-};
-use crate::replica::ReplicaManager;
-use crate::security::nodes;
 
 /// How long the broker waits before it registers again, if its previous start may still count as alive.
 const REGISTRATION_REST: Duration = Duration::from_millis(100);

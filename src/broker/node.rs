@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::metrics::Metrics;
+use strandline_common::shutdown::Shutdown;
+use strandline_config::{Values, broker as key};
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_protocol::Str;
 use tokio::sync::watch;
 
-use super::Listener;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, Uuid};
-use crate::common::metrics::Metrics;
-use crate::common::shutdown::Shutdown;
-use crate::config::{Values, broker as key};
-use crate::metadata::records::BrokerEndpoint;
-use crate::protocol::Str;
+use super::{Listener, TableProvider};
 
 /// This node of the cluster.
 #[derive(Debug)]
@@ -39,26 +39,28 @@ pub struct Node {
     /// The same properties with the dynamic configs applied on top.
     pub(super) values: watch::Sender<Arc<Values>>,
     /// The clock of records and of periodic jobs.
-    pub(super) clock: SharedClock,
+    pub clock: SharedClock,
     /// The clock of connections and of requests between nodes.
     pub(super) socket_clock: SharedClock,
     pub(super) metrics: Metrics,
-    pub(crate) shutdown: Shutdown,
+    /// The signal that ends its tasks.
+    pub shutdown: Shutdown,
+    pub(super) tables: Option<TableProvider>,
 }
 
 impl Node {
     /// Returns the broker's current configs.
-    pub(crate) fn values(&self) -> Arc<Values> {
+    pub fn values(&self) -> Arc<Values> {
         self.values.borrow().clone()
     }
 
     /// Returns a receiver of the broker's configs, which is notified when they change.
-    pub(crate) fn watch_values(&self) -> watch::Receiver<Arc<Values>> {
+    pub fn watch_values(&self) -> watch::Receiver<Arc<Values>> {
         self.values.subscribe()
     }
 
     /// Returns how long a request between nodes may take (`request.timeout.ms`).
-    pub(super) fn request_timeout(&self) -> Duration {
+    pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.values().get(key::REQUEST_TIMEOUT_MS)).unwrap_or(0))
     }
 
@@ -68,7 +70,7 @@ impl Node {
     }
 
     /// Returns whether clients use a listener: not only other nodes, for which there may be a listener of their own.
-    pub(crate) fn is_for_clients(&self, listener: Listener, name: &str) -> bool {
+    pub fn is_for_clients(&self, listener: Listener, name: &str) -> bool {
         let has_others = || self.endpoints.get().is_some_and(|endpoints| endpoints.len() > 1);
         listener == Listener::Client && !(name.eq_ignore_ascii_case(&self.inter_broker) && has_others())
     }

@@ -9,6 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_config::topic;
+use strandline_controller::Applied;
+use strandline_metadata::image::TopicImage;
+use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_replica::PartitionSpec;
+use strandline_store::Store;
 use tokio::sync::{mpsc, oneshot};
 
 use super::coordinators::Coordinators;
@@ -21,13 +28,6 @@ use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
 use super::remote_store;
 use super::telemetry::Telemetry;
-use crate::common::ids::{TopicPartition, Uuid};
-use crate::config::topic;
-use crate::controller::Applied;
-use crate::metadata::image::TopicImage;
-use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
-use crate::replica::PartitionSpec;
-use crate::store::Store;
 
 /// What a sequence of records affects.
 #[derive(Debug, Default)]

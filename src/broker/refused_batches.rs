@@ -8,9 +8,9 @@
 
 use std::collections::HashMap;
 
-use crate::common::ids::{ProducerEpoch, ProducerId, Uuid};
-use crate::protocol::{ErrorCode, Str};
-use crate::record::Batch;
+use strandline_common::ids::{ProducerEpoch, ProducerId, Uuid};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_record::Batch;
 
 /// How many partitions are remembered. A client that names more has no use for it.
 const MAX_PARTITIONS: usize = 16_384;

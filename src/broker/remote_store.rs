@@ -3,8 +3,8 @@
 //! Keys expire, so `object.store.options` is a dynamic config. Its stored value applies after a restart too, when the
 //! broker's properties still have the expired keys.
 
-use crate::config::{Values, broker as key};
-use crate::store::{self, Options, Store, StoreError};
+use strandline_config::{Values, broker as key};
+use strandline_store::{self as store, Options, Store, StoreError};
 
 /// Opens the store, if there is one. `values` are the `properties` with the dynamic configs applied on top.
 ///

@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::watch;
-
-use crate::protocol::{ApiKey, ErrorCode};
 
 /// One injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

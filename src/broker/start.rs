@@ -5,6 +5,24 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::metrics::Metrics;
+use strandline_common::shutdown::Shutdown;
+use strandline_common::transport::SharedTransport;
+use strandline_config::{ConfigError, Values, broker as key, listener, rules};
+use strandline_connection::Doors;
+use strandline_controller::{
+    self as controller, Controller, ControllerError, ControllerOptions, QuorumTiming, SnapshotLimits, Voter,
+};
+use strandline_log::fs::FileSystem;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_log::{Handles, LogDir, StorageError};
+use strandline_metadata::plan;
+use strandline_protocol::Str;
+use strandline_replica::ReplicaManager;
+use strandline_security::{SetupError, nodes};
+use strandline_store::Store;
 use tokio::sync::watch;
 
 use super::access::Access;
@@ -23,26 +41,10 @@ use super::publisher::Publisher;
 use super::request_faults::RequestFaults;
 use super::schemas::SchemaRegistry;
 use super::shares::SharePartitions;
-use super::tables::{self, Tables};
+use super::tables::{BrokerHandle, TableProvider};
 use super::telemetry::Telemetry;
 use super::tiered::{self, OldSegments};
 use super::{Broker, Node, active_controller, remote_store};
-use crate::client::Doors;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, Timestamp, Uuid};
-use crate::common::metrics::Metrics;
-use crate::common::shutdown::Shutdown;
-use crate::common::transport::SharedTransport;
-use crate::config::{ConfigError, Values, broker as key, listener, rules};
-use crate::controller::{self, Controller, ControllerError, ControllerOptions, QuorumTiming, SnapshotLimits, Voter};
-use crate::log::fs::FileSystem;
-use crate::log::meta_properties::MetaProperties;
-use crate::log::{Handles, LogDir, StorageError};
-use crate::metadata::plan;
-use crate::protocol::Str;
-use crate::replica::ReplicaManager;
-use crate::security::{SetupError, nodes};
-use crate::store::Store;
 
 /// How many files and maps of logs stay open at most.
 const MAX_OPEN_FILES: usize = 512;
@@ -82,6 +84,8 @@ pub struct BrokerOptions {
     pub durable: bool,
     /// The store of old segments and tables, instead of `object.store.url`.
     pub object_store: Option<Store>,
+    /// Creates the service that writes Iceberg tables. Without one, no table is written.
+    pub tables: Option<TableProvider>,
 }
 
 /// The reason why a broker cannot start.
@@ -177,8 +181,9 @@ impl Broker {
             Some(store) => Some(store),
             None => remote_store::open(&properties, &values).map_err(OpenError::Unsupported)?,
         };
-        tables::check_options(&properties).map_err(OpenError::Unsupported)?;
-        let outside = tables::Outside::of(&properties, &doors).map_err(OpenError::Unsupported)?;
+        if let Some(tables) = options.tables {
+            (tables.check)(&properties).map_err(OpenError::Unsupported)?;
+        }
         let node = Arc::new(Node {
             id: node_id,
             cluster_id: Str::from(meta.cluster_id),
@@ -193,6 +198,7 @@ impl Broker {
             socket_clock,
             metrics,
             shutdown: Shutdown::new(),
+            tables: options.tables,
         });
         let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
         let opening = {
@@ -223,6 +229,10 @@ impl Broker {
         let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), doors_to_brokers));
         let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
         let access = Arc::new(Access::new(metadata.clone(), authorizer));
+        let handle =
+            BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
+        let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
+        let tables = tables.transpose().map_err(OpenError::Unsupported)?;
         let broker = Arc::new_cyclic(|broker| {
             let connection = ControllerConnection::new(doors, others);
             let to_controller = Arc::new(ToController::new(broker.clone(), node.clone(), metadata.clone(), connection));
@@ -230,7 +240,7 @@ impl Broker {
             let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
             Broker {
                 schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
-                tables: Tables::new(&partitions, &other_brokers, &access, object_store.clone(), outside),
+                tables,
                 shares: SharePartitions::new(&partitions, &coordinators, &to_controller, &other_brokers),
                 coordinators,
                 fetch_sessions: FetchSessions::new(slots),
@@ -266,7 +276,9 @@ impl Broker {
         active_controller::start(&broker.active_controller);
         background::start(&broker.partitions);
         tiered::start(&broker.partitions);
-        broker.tables.start();
+        if let Some(tables) = &broker.tables {
+            tables.clone().start();
+        }
         Ok(broker)
     }
 

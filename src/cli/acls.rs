@@ -2,16 +2,18 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_common::principal::Principal;
+use strandline_config::Scope;
+use strandline_protocol::acl::{
+    Acl, AclFilter, NameFilter, Operation, PatternType, Permission, ResourceKind, WILDCARD,
+};
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
-use crate::client::admin::Admin;
-use crate::common::principal::Principal;
-use crate::config::Scope;
-use crate::protocol::acl::{Acl, AclFilter, NameFilter, Operation, PatternType, Permission, ResourceKind, WILDCARD};
 
 #[derive(Debug, Args)]
 #[command(

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, HashMap};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use strandline_client::admin::Admin;
+use strandline_client::admin::cluster::DescribedBroker;
+use strandline_client::admin::configs::Resource;
+use strandline_client::admin::quorum::{Quorum, QuorumReplica};
+use strandline_client::admin::reassign::Reassignment;
+use strandline_client::metadata::{PartitionView, TopicView};
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::{Output, counted};
 use super::table::Table;
 use super::voters::{AddVoter, RemoveVoter};
-use crate::client::admin::Admin;
-use crate::client::admin::cluster::DescribedBroker;
-use crate::client::admin::configs::Resource;
-use crate::client::admin::quorum::{Quorum, QuorumReplica};
-use crate::client::admin::reassign::Reassignment;
-use crate::client::metadata::{PartitionView, TopicView};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::config::Scope;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster status -b 127.0.0.1:9092")]

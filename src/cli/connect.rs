@@ -5,17 +5,17 @@ use std::future::Future;
 use std::path::PathBuf;
 
 use clap::Args;
+use strandline_client::Doors;
+use strandline_client::notices::Notices;
+use strandline_common::clock::SystemClock;
+use strandline_common::transport::Tcp;
+use strandline_config::adopt::{Adopted, Origin, adopt, is_for_registry};
+use strandline_config::{Scope, Values, find, properties};
+use strandline_registry::client::settings::Settings;
+use strandline_security::{Secret, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::Failure;
-use crate::client::Doors;
-use crate::client::notices::Notices;
-use crate::common::clock::SystemClock;
-use crate::common::transport::Tcp;
-use crate::config::adopt::{Adopted, Origin, adopt, is_for_registry};
-use crate::config::{Scope, Values, find, properties};
-use crate::registry::client::settings::Settings;
-use crate::security::{Secret, Security};
 
 /// The options for the connection to a cluster.
 #[derive(Debug, Args)]

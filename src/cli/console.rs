@@ -4,14 +4,14 @@ use std::io::Write;
 use std::sync::Arc;
 
 use clap::Args;
+use strandline_client::admin::Admin;
+use strandline_config::Scope;
+use strandline_console::{self as console, Options};
+use strandline_registry::client::RegistryClient;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Failure;
 use super::connect::{self, Connect};
-use crate::client::admin::Admin;
-use crate::config::Scope;
-use crate::console::{self, Options};
-use crate::registry::client::RegistryClient;
 
 /// How long the console waits for a request to the cluster, so that the page can say what is wrong.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use strandline_client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
+use strandline_client::network::Wanted;
+use strandline_client::offsets::{EARLIEST, LATEST};
+use strandline_client::{ClientError, Doors};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::datetime;
 use super::output::Output;
 use super::record_format::{Format, Message};
-use crate::client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use crate::client::network::Wanted;
-use crate::client::offsets::{EARLIEST, LATEST};
-use crate::client::{ClientError, Doors};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::config::Scope;
 
 /// The largest number of records per poll: enough that they are written in large pieces.
 const MOST: usize = 20_000;

@@ -1,3 +1,3 @@
 //! Dates and times in the format of the other modules.
 
-pub(super) use crate::common::datetime::{parse, show};
+pub(super) use strandline_common::datetime::{parse, show};

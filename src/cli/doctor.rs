@@ -2,14 +2,14 @@
 
 use clap::Args;
 use serde_json::json;
+use strandline_client::config::NetworkConfig;
+use strandline_client::doctor::{Question, Report, examine};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use crate::client::config::NetworkConfig;
-use crate::client::doctor::{Question, Report, examine};
-use crate::config::Scope;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline doctor kafka.example:9092 --topic flights --group readers\n\n\

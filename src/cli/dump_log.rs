@@ -12,10 +12,10 @@ mod segment;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use strandline_log::{leader_epoch, partition_metadata};
 
 use super::Failure;
 use super::output::Output;
-use crate::log::{leader_epoch, partition_metadata};
 use fields::Fields;
 
 #[derive(Debug, Args)]

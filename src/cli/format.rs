@@ -17,20 +17,20 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
+use strandline_cluster::BrokerSettings;
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::{Values, broker as key, listener, rules};
+use strandline_controller::{self as controller, Voter};
+use strandline_log::dir::make_root;
+use strandline_log::fs::RealFs;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_metadata::MetadataRecord;
+use strandline_metadata::plan::credential_record;
+use strandline_security::Secret;
+use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
 
 use super::Failure;
-use crate::cluster::BrokerSettings;
-use crate::common::clock::SystemClock;
-use crate::common::ids::{NodeId, Uuid};
-use crate::config::{Values, broker as key, listener, rules};
-use crate::controller::{self, Voter};
-use crate::log::dir::make_root;
-use crate::log::fs::RealFs;
-use crate::log::meta_properties::MetaProperties;
-use crate::metadata::MetadataRecord;
-use crate::metadata::plan::credential_record;
-use crate::security::Secret;
-use crate::security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
 
 /// Kafka's name for the initial `metadata.version` of a new cluster.
 const METADATA_VERSION: &str = "4.3-IV0";

@@ -6,6 +6,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_client::admin::groups::GroupDescription;
+use strandline_client::admin::record_counts::OffsetRange;
+use strandline_client::admin::share_groups::{GroupOffsets, Jobs};
+use strandline_client::consumer::Consumer;
+use strandline_client::network::Wanted;
+use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
+use strandline_client::producer::Producer;
+use strandline_client::queue::redrive;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -13,17 +24,6 @@ use super::datetime;
 use super::output::{Output, counted};
 use super::table::Table;
 use super::topics::each;
-use crate::client::admin::Admin;
-use crate::client::admin::groups::GroupDescription;
-use crate::client::admin::record_counts::OffsetRange;
-use crate::client::admin::share_groups::{GroupOffsets, Jobs};
-use crate::client::consumer::Consumer;
-use crate::client::network::Wanted;
-use crate::client::offsets::{CommittedOffset, EARLIEST, LATEST};
-use crate::client::producer::Producer;
-use crate::client::queue::redrive;
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::config::Scope;
 
 /// How long counting the records after the committed offsets may take.
 const COUNTING: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use strandline_cluster::{NewCluster, NewFile};
+use strandline_common::clock::SystemClock;
+use strandline_log::fs::RealFs;
 
 use super::Failure;
-use crate::cluster::{NewCluster, NewFile};
-use crate::common::clock::SystemClock;
-use crate::log::fs::RealFs;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline init secure --user alice\n         \

@@ -12,18 +12,18 @@ use arrow_cast::cast;
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
+use strandline_arrow::files::csv::Decimal;
+use strandline_arrow::files::{self, Csv, CsvOptions, Lines, Source, Utf8, text};
+use strandline_arrow::plan::Made;
+use strandline_arrow::{TableOptions, TablePlan, TableSender};
+use strandline_client::Doors;
+use strandline_client::producer::{Bulk, Producer};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::escape::unescape;
 use super::output::{Output, counted};
-use crate::arrow::files::csv::Decimal;
-use crate::arrow::files::{self, Csv, CsvOptions, Lines, Source, Utf8, text};
-use crate::arrow::plan::Made;
-use crate::arrow::{TableOptions, TablePlan, TableSender};
-use crate::client::Doors;
-use crate::client::producer::{Bulk, Producer};
-use crate::config::Scope;
 
 /// How long one step of sending may take.
 const STEP: Duration = Duration::from_secs(1);

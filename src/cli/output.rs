@@ -63,11 +63,11 @@ pub(super) mod tests {
 
     /// A writer whose bytes a test can read.
     #[derive(Debug, Clone, Default)]
-    pub(in crate::cli) struct Shared(Arc<Mutex<Vec<u8>>>);
+    pub(crate) struct Shared(Arc<Mutex<Vec<u8>>>);
 
     impl Shared {
         /// Returns the bytes since the last call.
-        pub(in crate::cli) fn taken(&self) -> Vec<u8> {
+        pub(crate) fn taken(&self) -> Vec<u8> {
             std::mem::take(&mut self.0.lock())
         }
     }

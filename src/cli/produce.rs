@@ -16,16 +16,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use strandline_arrow::files::text::without_mark;
+use strandline_client::Doors;
+use strandline_client::producer::{Delivery, NotSent, Producer, Record};
+use strandline_config::Scope;
+use strandline_record::Header;
 use tokio::sync::mpsc;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::escape::unescape;
-use crate::arrow::files::text::without_mark;
-use crate::client::Doors;
-use crate::client::producer::{Delivery, NotSent, Producer, Record};
-use crate::config::Scope;
-use crate::record::Header;
 
 /// The number of bytes to read at once.
 const BLOCK: usize = 256 << 10;

@@ -2,14 +2,14 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_client::admin::quotas::{DEFAULT, QuotaEntity};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use crate::client::admin::Admin;
-use crate::client::admin::quotas::{DEFAULT, QuotaEntity};
-use crate::config::Scope;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline quotas set --user alice --producer-byte-rate 1048576\n         \

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_client::admin::reassign::Reassignment;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, TopicPartition};
 
 use super::Failure;
 use super::output::Output;
 use super::table::Table;
 use super::topics::{each, known};
-use crate::client::admin::Admin;
-use crate::client::admin::reassign::Reassignment;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, TopicPartition};
 
 /// How often to check whether a move is done.
 const ASK_AGAIN: Duration = Duration::from_millis(100);

@@ -12,8 +12,9 @@
 
 use std::io::Write;
 
+use strandline_record::{RecordView, TimestampType};
+
 use super::escape::unescape;
-use crate::record::{RecordView, TimestampType};
 
 /// A record, with the properties of its batch and partition.
 #[derive(Debug, Clone, Copy)]
@@ -183,8 +184,9 @@ fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{Batch, BatchBuilder, BatchOptions, Header};
+
     use super::*;
-    use crate::record::{Batch, BatchBuilder, BatchOptions, Header};
 
     fn put(format: &Format, key: Option<&[u8]>, value: Option<&[u8]>) -> String {
         let headers = [Header { key: b"a", value: Some(b"1") }, Header { key: b"a", value: None }];

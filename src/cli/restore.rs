@@ -3,19 +3,19 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use strandline_arrow::scan::Position;
+use strandline_cluster::BrokerSettings;
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{NodeId, Timestamp};
+use strandline_log::fs::RealFs;
+use strandline_snapshot::{Manifest, Workspace, check_references, is_archive, unpack};
+use strandline_store::Store;
+use strandline_tiered::Files;
 
 use super::connect;
 use super::output::counted;
 use super::restore_topics::store_options;
 use super::{Failure, datetime};
-use crate::arrow::scan::Position;
-use crate::cluster::BrokerSettings;
-use crate::common::clock::SystemClock;
-use crate::common::ids::{NodeId, Timestamp};
-use crate::log::fs::RealFs;
-use crate::snapshot::{Manifest, Workspace, check_references, is_archive, unpack};
-use crate::store::Store;
-use crate::tiered::Files;
 
 #[derive(Debug, Args)]
 #[command(

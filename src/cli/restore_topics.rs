@@ -7,6 +7,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use clap::Args;
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_client::admin::topics::NewTopic;
+use strandline_client::offsets::LATEST;
+use strandline_common::ids::TopicPartition;
+use strandline_config::topic as key;
+use strandline_snapshot::origin_in_store;
+use strandline_store::Options;
+use strandline_tiered::topics::{StoredTopic, StoredTopics};
 
 use super::Failure;
 use super::connect::pair;
@@ -14,14 +22,6 @@ use super::datetime;
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
-use crate::client::admin::Admin;
-use crate::client::admin::topics::NewTopic;
-use crate::client::offsets::LATEST;
-use crate::common::ids::TopicPartition;
-use crate::config::topic as key;
-use crate::snapshot::origin_in_store;
-use crate::store::Options;
-use crate::tiered::topics::{StoredTopic, StoredTopics};
 
 /// An object store on the command line.
 #[derive(Debug, Args)]

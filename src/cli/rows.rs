@@ -195,7 +195,7 @@ mod tests {
     use arrow_array::{BinaryViewArray, Float64Array, Int32Array, TimestampMillisecondArray};
 
     use super::*;
-    use crate::cli::output::tests::Shared;
+    use crate::output::tests::Shared;
 
     fn batch() -> RecordBatch {
         let headers = StructArray::from(vec![

@@ -10,26 +10,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use strandline_arrow::scan::{BATCH_ROWS, Position};
+use strandline_arrow::schema::{Inferred, OnError};
+use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
+use strandline_arrow::source::SharedSource;
+use strandline_arrow::store::StoreSource;
+use strandline_arrow::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
+use strandline_client::Doors;
+use strandline_client::admin::Admin;
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::Timestamp;
+use strandline_config::Scope;
+use strandline_log::ReadOnlyDir;
+use strandline_log::fs::RealFs;
+use strandline_registry::client::RegistryClient;
 
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
 use super::{Failure, datetime};
-use crate::arrow::scan::{BATCH_ROWS, Position};
-use crate::arrow::schema::{Inferred, OnError};
-use crate::arrow::schema_values::catalog::SCHEMAS_TOPIC;
-use crate::arrow::source::SharedSource;
-use crate::arrow::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
-use crate::client::Doors;
-use crate::client::admin::Admin;
-use crate::common::clock::SystemClock;
-use crate::common::ids::Timestamp;
-use crate::config::Scope;
-use crate::log::ReadOnlyDir;
-use crate::log::fs::RealFs;
-use crate::registry::client::RegistryClient;
-use crate::tiered::scan::StoreSource;
 
 /// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
 const TABLE_ROWS: u64 = 100;
@@ -137,7 +137,7 @@ impl ScanTopic {
         // Invalid options are reported before any request is sent.
         let now = SystemClock::shared().now();
         let options = self.options(now)?;
-        let is_store = |url: &&str| url.contains("://") || crate::tiered::topics::is_store(&RealFs, url.as_ref());
+        let is_store = |url: &&str| url.contains("://") || strandline_tiered::topics::is_store(&RealFs, url.as_ref());
         if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store) {
             return connect::run_outside(|doors| {
                 let schemas = self.schemas(|form| match form {

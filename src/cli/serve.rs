@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use strandline_cluster::{BrokerSettings, RunningBroker, StartError, serve_for_parent};
+use strandline_common::log_levels;
+use strandline_security::Secret;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Failure;
-use crate::cluster::{BrokerSettings, RunningBroker, StartError, serve_for_parent};
-use crate::common::log_levels;
-use crate::security::Secret;
 
 /// The default address: only this machine can connect, because there is no authentication yet.
 const LISTEN: &str = "127.0.0.1:9092";
@@ -36,7 +36,7 @@ pub(super) struct Serve {
     /// Address for metrics (/metrics) and health checks (/healthz, /readyz) over HTTP [default: none]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
-    /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline::replica=debug`
+    /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline_replica=debug`
     #[arg(long, value_name = "LEVEL", default_value = "info", env = "STRANDLINE_LOG")]
     log_level: String,
     /// Read the settings and further commands from stdin: for a parent that runs a cluster of processes

@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use strandline_client::admin::Admin;
+use strandline_common::clock::SystemClock;
+use strandline_config::{Scope, Values};
+use strandline_log::fs::RealFs;
+use strandline_snapshot::{Mask, fetch_snapshot};
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::counted;
-use crate::client::admin::Admin;
-use crate::common::clock::SystemClock;
-use crate::config::{Scope, Values};
-use crate::log::fs::RealFs;
-use crate::snapshot::{Mask, fetch_snapshot};
 
 #[derive(Debug, Args)]
 #[command(

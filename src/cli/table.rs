@@ -93,7 +93,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::output::tests::Shared;
+    use crate::output::tests::Shared;
 
     fn written(json: bool) -> String {
         let mut table = Table::new(&["topic", "high_watermark", "replicas", "configs"]);

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use strandline_client::admin::Admin;
+use strandline_client::admin::delegation_tokens::DelegationToken;
+use strandline_common::clock::duration_millis;
+use strandline_common::principal::Principal;
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::datetime;
 use super::output::Output;
 use super::table::Table;
-use crate::client::admin::Admin;
-use crate::client::admin::delegation_tokens::DelegationToken;
-use crate::common::clock::duration_millis;
-use crate::common::principal::Principal;
-use crate::config::Scope;
 
 #[derive(Debug, Args)]
 #[command(

@@ -4,21 +4,23 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use strandline_client::admin::configs::{Alteration, Resource};
+use strandline_client::admin::topics::NewTopic;
+use strandline_client::admin::{Admin, Each};
+use strandline_client::metadata::TopicView;
+use strandline_client::network::Wanted;
+use strandline_client::offsets::{
+    EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
+};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect, pair};
 use super::datetime;
 use super::output::{Output, counted};
 use super::table::Table;
-use crate::client::admin::configs::{Alteration, Resource};
-use crate::client::admin::topics::NewTopic;
-use crate::client::admin::{Admin, Each};
-use crate::client::metadata::TopicView;
-use crate::client::network::Wanted;
-use crate::client::offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP};
-use crate::common::clock::SharedClock;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::config::Scope;
 
 /// Kafka's code for a config that is set for the topic itself.
 const SET_FOR_TOPIC: i8 = 1;

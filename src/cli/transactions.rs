@@ -2,14 +2,14 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
-use crate::client::admin::Admin;
-use crate::config::Scope;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline transactions list --state Ongoing\n         \

@@ -6,6 +6,10 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
+use strandline_client::admin::Admin;
+use strandline_config::Scope;
+use strandline_security::Secret;
+use strandline_security::sasl::Mechanism;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,10 +18,6 @@ use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
-use crate::client::admin::Admin;
-use crate::config::Scope;
-use crate::security::Secret;
-use crate::security::sasl::Mechanism;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline users set alice --command-config admin.properties\n         \

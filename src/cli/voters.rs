@@ -4,17 +4,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use strandline_client::admin::Admin;
+use strandline_client::admin::quorum::NewVoter;
+use strandline_cluster::BrokerSettings;
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::{listener, rules};
+use strandline_log::fs::RealFs;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_security::Secret;
 
 use super::Failure;
 use super::output::Output;
-use crate::client::admin::Admin;
-use crate::client::admin::quorum::NewVoter;
-use crate::cluster::BrokerSettings;
-use crate::common::ids::{NodeId, Uuid};
-use crate::config::{listener, rules};
-use crate::log::fs::RealFs;
-use crate::log::meta_properties::MetaProperties;
-use crate::security::Secret;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster add-voter --config server-2.properties -b 10.0.0.1:9092")]

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use crate::common::ids::Timestamp;
-use crate::config::client::{self, consumer, producer};
-use crate::config::listener::SecurityProtocol;
-use crate::config::security::{self, SecurityKeys};
-use crate::config::{Scope, Values, rules};
-use crate::record::{Codec, Compression};
-use crate::security::Security;
+use strandline_common::ids::Timestamp;
+use strandline_config::client::{self, consumer, producer};
+use strandline_config::listener::SecurityProtocol;
+use strandline_config::security::{self, SecurityKeys};
+use strandline_config::{Scope, Values, rules};
+use strandline_connection::ConnectionOptions;
+use strandline_connection::{ClientError, Result};
+use strandline_record::{Codec, Compression};
+use strandline_security::Security;
 
 use super::Doors;
-use super::connection::ConnectionOptions;
-use super::error::{ClientError, Result};
 
 fn ms(value: i64) -> Duration {
     Duration::from_millis(value.max(0) as u64)
@@ -63,7 +63,7 @@ impl Backoff {
     }
 
     /// Like [`Backoff::after`], with a part of the jitter, from 0 to 1, instead of a random one.
-    pub(crate) fn spread(&self, failures: u32, part: f64) -> Duration {
+    pub fn spread(&self, failures: u32, part: f64) -> Duration {
         if failures == 0 {
             return Duration::ZERO;
         }

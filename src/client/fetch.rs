@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::common::ids::{Offset, ProducerId, TopicPartition};
-use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use crate::protocol::{ApiKey, ErrorCode};
-use crate::record::{BatchError, batches};
+use strandline_common::ids::{Offset, ProducerId, TopicPartition};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_record::{BatchError, batches};
 
 use super::network::{Network, Purpose, Wanted};
 use super::offsets::{local_start, retrying};

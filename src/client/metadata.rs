@@ -7,9 +7,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::common::ids::{LeaderEpoch, NodeId, TopicPartition, Uuid};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::metadata::{MetadataResponse, MetadataResponseTopic};
+use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition, Uuid};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponseTopic};
 
 /// A broker and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,8 +195,9 @@ fn topic_view(name: Arc<str>, topic: &MetadataResponseTopic, known: Option<&Arc<
 
 #[cfg(test)]
 mod tests {
+    use strandline_protocol::messages::metadata::{MetadataResponseBroker, MetadataResponsePartition};
+
     use super::*;
-    use crate::protocol::messages::metadata::{MetadataResponseBroker, MetadataResponsePartition};
 
     fn response(id: Uuid, leader: NodeId, epoch: LeaderEpoch) -> MetadataResponse {
         let partition = MetadataResponsePartition {

@@ -15,16 +15,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-
-use crate::common::ids::{LeaderEpoch, NodeId};
-use crate::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use crate::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::{ApiKey, ErrorCode, Request, Str};
+use strandline_common::ids::{LeaderEpoch, NodeId};
+use strandline_connection::{ClientError, Result};
+use strandline_connection::{Connection, Stage};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
 use super::Doors;
 use super::config::NetworkConfig;
-use super::connection::{Connection, Stage};
-use super::error::{ClientError, Result};
 use super::metadata::{BrokerView, ClusterView, TopicView};
 use super::trouble::{EARLY, Troubles};
 
@@ -134,7 +133,7 @@ impl Network {
     }
 
     /// Returns the failure that explains a timeout now.
-    pub(crate) fn trouble(&self) -> Option<ClientError> {
+    pub fn trouble(&self) -> Option<ClientError> {
         self.troubles.latest(self.doors.clock.monotonic())
     }
 

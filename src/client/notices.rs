@@ -3,6 +3,7 @@
 
 use std::fmt::{self, Write};
 
+use strandline_common::log_levels::logger_of;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -21,7 +22,7 @@ impl Notices {
 
 impl Subscriber for Notices {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN && metadata.target().starts_with("strandline::client")
+        *metadata.level() <= Level::WARN && logger_of(metadata.target()).starts_with("strandline::client")
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

@@ -8,19 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
-use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::protocol::messages::offset_commit::{
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
 };
-use crate::protocol::messages::offset_fetch::{
+use strandline_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, OffsetFetchResponse,
 };
-use crate::protocol::messages::offset_for_leader_epoch::{
+use strandline_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::network::{Network, Purpose, Wanted};
 use super::trouble::{self, EARLY, MISSING};
@@ -95,7 +94,7 @@ impl Committer {
 
 /// Retries `attempt` until it succeeds, fails with an error that is not retriable, or `within` is over. Logs early why
 /// it fails.
-pub(crate) async fn retrying<T, F>(network: &Network, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
+pub async fn retrying<T, F>(network: &Network, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
@@ -379,7 +378,7 @@ async fn committed_once(
 }
 
 /// Returns the request for the committed offsets of a group, for these partitions or for all.
-pub(crate) fn committed_request(
+pub fn committed_request(
     group: &str,
     partitions: Option<&[TopicPartition]>,
     stable: bool,
@@ -416,10 +415,7 @@ pub(crate) fn committed_request(
 ///
 /// # Errors
 /// The error of the group, or of the first partition.
-pub(crate) fn read_committed(
-    group: &str,
-    response: OffsetFetchResponse,
-) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
     let mut code = response.error_code;
     let mut answers: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
     for topic in response.topics {
@@ -479,7 +475,7 @@ pub async fn commit_once(
 }
 
 /// Returns the request to commit offsets.
-pub(crate) fn commit_request(
+pub fn commit_request(
     committer: &Committer,
     offsets: &HashMap<TopicPartition, CommittedOffset>,
     version: i16,
@@ -512,7 +508,7 @@ pub(crate) fn commit_request(
 ///
 /// # Errors
 /// That error.
-pub(crate) fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
+pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
     for topic in &response.topics {
         for answer in &topic.partitions {
             let (name, index) = (&topic.name, answer.partition_index);

@@ -3,10 +3,11 @@
 //! The certificates are valid only for this cluster: its authority is made with them, and its key is not kept. Brokers
 //! log in to each other as a user of their own.
 
+use strandline_config::listener::SecurityProtocol;
+use strandline_security::Secret;
+
 use super::authority::{Authority, names_of};
 use super::settings::BrokerSettings;
-use crate::config::listener::SecurityProtocol;
-use crate::security::Secret;
 
 /// The user of the brokers, and of the clients that the cluster itself creates.
 const OWN_USER: &str = "strandline";
@@ -209,11 +210,11 @@ mod tests {
         settings.set("listener.security.protocol.map", "SASL_PLAINTEXT:SASL_PLAINTEXT,OPEN:PLAINTEXT");
         access.protect_controllers(&mut settings);
         let values = settings.values().unwrap();
-        let protocol = |name| crate::config::listener::protocol_of(&values, name);
+        let protocol = |name| strandline_config::listener::protocol_of(&values, name);
         assert_eq!(protocol("CONTROLLER"), Ok(SecurityProtocol::SaslPlaintext));
         assert_eq!(protocol("OPEN"), Ok(SecurityProtocol::Plaintext), "the user's own listener stays");
         let text = settings.get("listener.name.controller.plain.sasl.jaas.config").unwrap();
-        let module = crate::security::jaas::parse(text).unwrap();
+        let module = strandline_security::jaas::parse(text).unwrap();
         assert_eq!(module.option("user_strandline"), access.password("strandline"));
         assert_eq!(module.option("user_a"), None);
         let mut open = BrokerSettings::new();
@@ -230,7 +231,7 @@ mod tests {
         let (access, settings) = protect(false, &[("a", "x\"y\\;")]).unwrap();
         let key = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
         let text = &settings.properties.iter().find(|(name, _)| name == key).unwrap().1;
-        let module = crate::security::jaas::parse(text).unwrap();
+        let module = strandline_security::jaas::parse(text).unwrap();
         assert_eq!(module.option("user_a"), access.password("a"));
     }
 }

@@ -1,9 +1,8 @@
 //! A certificate authority that is made for one cluster, and the certificates that it signs.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
-
-use crate::common::datetime;
-use crate::common::ids::Timestamp;
+use strandline_common::datetime;
+use strandline_common::ids::Timestamp;
 
 /// A day, in milliseconds.
 const DAY: Timestamp = 86_400_000;

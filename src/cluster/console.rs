@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_client::network::Network;
+use strandline_common::clock::{Clock, ManualClock, duration_millis};
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::samples::Sample;
+use strandline_console::clients::PushedMetrics;
+use strandline_console::control::{self, Change, ClusterState, Control, Pending};
+
 use super::local::LocalCluster;
 use super::runner::BrokerState;
-use crate::client::network::Network;
-use crate::common::clock::{Clock, ManualClock, duration_millis};
-use crate::common::ids::NodeId;
-use crate::common::metrics::samples::Sample;
-use crate::console::clients::PushedMetrics;
-use crate::console::control::{self, Change, ClusterState, Control, Pending};
 
 /// The longest step of a manual clock, in milliseconds: a century.
 const LONGEST: f64 = 100.0 * 365.25 * 86_400e3;

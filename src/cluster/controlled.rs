@@ -9,14 +9,14 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
+use strandline_broker::BrokerCut;
+use strandline_log::fs::faulty::Faults;
 use tokio::sync::mpsc;
 
 use super::network::Network;
 use super::orders::{Answer, Birth, Bound, FromChild, Order, ProcessLine, Subject, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
-use crate::broker::BrokerCut;
-use crate::log::fs::faulty::Faults;
 
 /// Why a controlled broker ends with an error.
 #[derive(Debug, thiserror::Error)]
@@ -177,7 +177,7 @@ impl Controlled {
 
     async fn bind(&mut self) -> Result<Bound, StartError> {
         // The broker's own id; a single broker's network needs none.
-        let id = crate::config::rules::node_id(&self.settings.values()?);
+        let id = strandline_config::rules::node_id(&self.settings.values()?);
         let settings = self.settings.clone().with_transport(self.network.of(id));
         let broker = BoundBroker::bind_again(&settings).await?;
         let bound = broker.bound();

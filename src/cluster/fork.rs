@@ -14,25 +14,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use strandline_broker::{Broker, BrokerCut};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
+use strandline_config::{Values, broker as key};
+use strandline_controller::{Voter, read_metadata};
+use strandline_log::fs::{Durability, SharedFs};
+use strandline_metadata::Image;
+use strandline_snapshot::{
+    Assembled, CopyError, CopySpec, Lineage, Parts, Target, assemble, distribute, identity, sync_all,
+};
+use strandline_store::{self as store, Store};
+use strandline_tiered::Files;
+use strandline_tiered::topics::TopicsError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::local::{LocalCluster, LocalError, Member, voters};
 use super::network::Network;
 use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
-use crate::broker::{Broker, BrokerCut};
-use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, Timestamp, TopicPartition};
-use crate::config::{Values, broker as key};
-use crate::controller::{Voter, read_metadata};
-use crate::log::fs::{Durability, SharedFs};
-use crate::metadata::Image;
-use crate::snapshot::{
-    Assembled, CopyError, CopySpec, Lineage, Parts, Target, assemble, distribute, identity, sync_all,
-};
-use crate::store::{self, Store};
-use crate::tiered::Files;
-use crate::tiered::topics::TopicsError;
 
 /// How long to wait for the leader of a partition.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::broker::Broker;
-use crate::common::ids::NodeId;
-use crate::metadata::Image;
+use strandline_broker::Broker;
+use strandline_common::ids::NodeId;
+use strandline_metadata::Image;
 
 /// Returns why the cluster is not healthy according to `broker`, if `running` are the running brokers.
 pub(super) fn of(broker: &Broker, running: &[NodeId]) -> Option<String> {

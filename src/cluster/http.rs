@@ -5,7 +5,7 @@
 //! | `/metrics` | all metrics, as text for Prometheus |
 //! | `/healthz` | 200 as long as the process answers |
 //! | `/readyz` | 200 if the node takes part in its cluster, otherwise 503 with the reason |
-//! | `/` | the [`console`](crate::console), if clients need no login |
+//! | `/` | the [`console`](strandline_console), if clients need no login |
 //!
 //! The server begins before the node joins its cluster, so that
 //! `/readyz` can say what it waits for, and ends with the node.
@@ -20,27 +20,27 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use strandline_broker::Broker;
+use strandline_client::Doors;
+use strandline_client::admin::Admin;
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::samples::Sample;
+use strandline_common::metrics::text::{Format, encode};
+use strandline_common::transport::Listener;
+use strandline_config::listener::{self, Endpoint, SecurityProtocol};
+use strandline_config::{Scope, Values, broker as key};
+use strandline_console as console;
+use strandline_console::clients::PushedMetrics;
+use strandline_console::control::Pending;
+use strandline_console::http;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::client::settings::Settings;
+use strandline_security::Security;
+use strandline_server::Server;
 use tokio::runtime::Handle;
 
 use super::BrokerSettings;
 use super::running::StartError;
-use crate::broker::Broker;
-use crate::client::Doors;
-use crate::client::admin::Admin;
-use crate::common::http;
-use crate::common::ids::NodeId;
-use crate::common::metrics::samples::Sample;
-use crate::common::metrics::text::{Format, encode};
-use crate::common::transport::Listener;
-use crate::config::listener::{self, Endpoint, SecurityProtocol};
-use crate::config::{Scope, Values, broker as key};
-use crate::console;
-use crate::console::clients::PushedMetrics;
-use crate::console::control::Pending;
-use crate::registry::client::RegistryClient;
-use crate::registry::client::settings::Settings;
-use crate::security::Security;
-use crate::server::Server;
 
 /// How long responses may take after the node has begun to stop.
 const DRAIN: Duration = Duration::from_secs(2);

@@ -6,13 +6,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use strandline_broker::{RequestFault, can_be_refused, can_be_refused_for_a_topic};
+use strandline_common::ids::NodeId;
+use strandline_log::fs::faulty::DiskFault;
+use strandline_protocol::{ApiKey, ErrorCode};
+
 use super::links::Links;
 use super::local::{LocalCluster, LocalError, up};
 use super::orders::{Answer, Order};
-use crate::broker::{RequestFault, can_be_refused, can_be_refused_for_a_topic};
-use crate::common::ids::NodeId;
-use crate::log::fs::faulty::DiskFault;
-use crate::protocol::{ApiKey, ErrorCode};
 
 /// Requests that a broker refuses.
 #[derive(Debug, Clone, PartialEq, Eq)]

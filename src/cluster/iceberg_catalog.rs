@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use strandline_broker::Broker;
+use strandline_common::principal::Principal;
+use strandline_tables::{CatalogResponse, Tables};
 
 use super::services::HttpRequest;
-use crate::broker::Broker;
-use crate::broker::tables::CatalogResponse;
-use crate::common::principal::Principal;
 
 /// Returns an error for a client.
 pub(super) fn refuse(status: u16, sentence: &str) -> Response {
@@ -24,7 +24,10 @@ pub(super) fn refuse(status: u16, sentence: &str) -> Response {
 /// Answers a request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
-    respond(&broker.tables().answer(request.method.as_str(), path, client).await)
+    match broker.tables().and_then(Tables::of) {
+        Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
+        None => refuse(503, "this broker was started without tables"),
+    }
 }
 
 fn respond(response: &CatalogResponse) -> Response {

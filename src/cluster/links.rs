@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 /// The faults of the links between brokers; none by default.
 ///
 /// ```
 /// use std::collections::BTreeSet;
-/// use strandline::cluster::Links;
+/// use strandline_cluster::Links;
 /// let mut links = Links::default();
 /// links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])]);
 /// assert!(links.is_cut(0, 2) && links.is_cut(2, 0) && !links.is_cut(1, 2));

@@ -11,6 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use strandline_broker::{Broker, can_be_refused_for_a_topic};
+use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::listener;
+use strandline_controller::Voter;
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::faulty::DiskFault;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_protocol::ApiKey;
+use strandline_snapshot::CopyError;
+
 use super::access::CONTROLLERS;
 use super::links::Links;
 use super::network::Network;
@@ -18,16 +29,6 @@ use super::orders::{Birth, Bound};
 use super::runner::{BrokerState, Changes, Runner};
 use super::running::StartError;
 use super::settings::BrokerSettings;
-use crate::broker::{Broker, can_be_refused_for_a_topic};
-use crate::common::clock::{SharedClock, SystemClock};
-use crate::common::ids::{NodeId, Uuid};
-use crate::config::listener;
-use crate::controller::Voter;
-use crate::log::fs::FileSystem;
-use crate::log::fs::faulty::DiskFault;
-use crate::log::meta_properties::MetaProperties;
-use crate::protocol::ApiKey;
-use crate::snapshot::CopyError;
 
 /// The id of a single broker in the network.
 const ALONE: NodeId = 0;

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use arrow_array::builder::{Float64Builder, Int32Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::samples::Sample;
+use strandline_common::metrics::table::Metric;
 
 use super::local::LocalCluster;
 use super::orders::{Answer, Order};
-use crate::common::ids::NodeId;
-use crate::common::metrics::samples::Sample;
-use crate::common::metrics::table::Metric;
 
 impl LocalCluster {
     /// Returns the metrics of each running broker, with its node id.
@@ -76,9 +76,9 @@ pub fn metrics_table(metrics: &[(NodeId, Vec<Sample>)]) -> Result<RecordBatch, A
 #[cfg(test)]
 mod tests {
     use arrow_array::Array;
+    use strandline_common::metrics::samples::Samples;
 
     use super::*;
-    use crate::common::metrics::samples::Samples;
 
     #[test]
     fn every_label_has_its_own_column() {

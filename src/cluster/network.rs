@@ -27,12 +27,12 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::clock::{SharedClock, Sleep};
+use strandline_common::ids::NodeId;
+use strandline_common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::links::Links;
-use crate::common::clock::{SharedClock, Sleep};
-use crate::common::ids::NodeId;
-use crate::common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
 
 /// How many bytes of a delayed stream are read at once.
 const DELAYED: usize = 64 << 10;
@@ -329,11 +329,11 @@ mod tests {
     use std::collections::BTreeSet;
 
     use futures_util::FutureExt;
+    use strandline_common::clock::{ManualClock, SystemClock};
+    use strandline_common::transport::Tcp;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::common::clock::{ManualClock, SystemClock};
-    use crate::common::transport::Tcp;
 
     fn links(broken: impl FnOnce(&mut Links)) -> Links {
         let mut links = Links::default();

@@ -13,16 +13,17 @@
 use std::num::NonZeroU32;
 use std::path::Path;
 
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_controller::{self as controller, Voter};
+use strandline_log::dir::make_root;
+use strandline_log::fs::FileSystem;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_metadata::MetadataRecord;
+use strandline_metadata::plan::credential_record;
+use strandline_security::Secret;
+use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
+
 use super::authority::{Authority, Validity, names_of};
-use crate::common::ids::{NodeId, Timestamp, Uuid};
-use crate::controller::{self, Voter};
-use crate::log::dir::make_root;
-use crate::log::fs::FileSystem;
-use crate::log::meta_properties::MetaProperties;
-use crate::metadata::MetadataRecord;
-use crate::metadata::plan::credential_record;
-use crate::security::Secret;
-use crate::security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
 
 /// The user of the brokers.
 const BROKER: &str = "broker";
@@ -249,9 +250,10 @@ ssl.truststore.certificates={authority}
 
 #[cfg(test)]
 mod tests {
+    use strandline_config::adopt::{Origin, adopt};
+    use strandline_config::{Scope, Values, broker, properties};
+
     use super::*;
-    use crate::config::adopt::{Origin, adopt};
-    use crate::config::{Scope, Values, broker, properties};
 
     fn cluster(hosts: &[&str], users: &[&str]) -> Result<NewCluster, String> {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();

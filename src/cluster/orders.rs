@@ -15,21 +15,21 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use strandline_broker::{Broker, BrokerCut, CopiedPartition, RequestFault};
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{NodeId, Offset};
+use strandline_common::metrics::samples::Sample;
+use strandline_controller::{Voter, write_metadata};
+use strandline_log::fs::faulty::{DiskFault, Faults};
+use strandline_log::fs::{Durability, RealFs};
+use strandline_metadata::Image;
+use strandline_snapshot::CopyError;
 
 use super::health;
 use super::links::Links;
 use super::network::Network;
 use super::properties::Properties;
 use super::running::StartError;
-use crate::broker::{Broker, BrokerCut, CopiedPartition, RequestFault};
-use crate::common::clock::SystemClock;
-use crate::common::ids::{NodeId, Offset};
-use crate::common::metrics::samples::Sample;
-use crate::controller::{Voter, write_metadata};
-use crate::log::fs::faulty::{DiskFault, Faults};
-use crate::log::fs::{Durability, RealFs};
-use crate::metadata::Image;
-use crate::snapshot::CopyError;
 
 /// A command to a running broker.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -4,8 +4,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
-
-use crate::config::{Scope, shown};
+use strandline_config::{Scope, shown};
 
 /// Names and values. Their `Debug` leaves out passwords, because log messages may contain it.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -34,7 +33,7 @@ impl DerefMut for Properties {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::BrokerSettings;
+    use crate::BrokerSettings;
 
     #[test]
     fn settings_are_formatted_without_passwords() {

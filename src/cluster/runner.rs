@@ -14,6 +14,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use strandline_broker::Broker;
+use strandline_common::ids::NodeId;
+use strandline_log::fs::faulty::{DiskFault, Faults};
+use strandline_protocol::ErrorCode;
 use tokio::sync::watch;
 
 use super::child::{Child, Gone};
@@ -21,10 +25,6 @@ use super::network::Network;
 use super::orders::{Answer, Birth, Bound, FromChild, Order, Subject, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
-use crate::broker::Broker;
-use crate::common::ids::NodeId;
-use crate::log::fs::faulty::{DiskFault, Faults};
-use crate::protocol::ErrorCode;
 
 /// How long a process may take to end after the command to stop, before it is killed.
 const ENDING: Duration = Duration::from_secs(30);

@@ -9,24 +9,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::Metrics;
+use strandline_config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
+use strandline_config::{ConfigError, Values, broker as key, rules};
+use strandline_controller::Voter;
+use strandline_metadata::Refusal;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::listener::ListenerSecurity;
+use strandline_security::nodes;
+use strandline_server::Server;
 use tokio::sync::watch;
 
 use super::BrokerSettings;
 use super::http::HttpServer;
 use super::orders::Bound;
 use super::services::{Service, ServiceServer};
-use crate::broker::{Broker, BrokerOptions, OpenError, has_started_before};
-use crate::common::ids::NodeId;
-use crate::common::metrics::Metrics;
-use crate::config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
-use crate::config::{ConfigError, Values, broker as key, rules};
-use crate::controller::Voter;
-use crate::metadata::Refusal;
-use crate::metadata::records::BrokerEndpoint;
-use crate::protocol::{ErrorCode, Str};
-use crate::security::listener::ListenerSecurity;
-use crate::security::nodes;
-use crate::server::Server;
 
 /// The delay between two attempts to bind a port that may still be in use.
 const REBIND: Duration = Duration::from_millis(50);
@@ -254,6 +254,7 @@ impl BoundBroker {
             cluster_id: settings.cluster_id.clone(),
             controller_listener: here.clone(),
             voters,
+            tables: Some(strandline_tables::PROVIDER),
             object_store: None,
         })
         .await?;

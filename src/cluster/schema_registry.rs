@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use strandline_broker::Broker;
+use strandline_broker::schemas::{RegistryRequest, RegistryResponse};
+use strandline_common::principal::Principal;
+use strandline_registry::Problem;
 
 use super::services::HttpRequest;
-use crate::broker::Broker;
-use crate::broker::schemas::{RegistryRequest, RegistryResponse};
-use crate::common::principal::Principal;
-use crate::registry::Problem;
 
 /// The types of responses; the first is the default.
 const TYPES: [&str; 3] =

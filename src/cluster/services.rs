@@ -16,20 +16,20 @@ use axum::response::Response;
 use axum::serve::IncomingStream;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_broker::Broker;
+use strandline_common::clock::SharedClock;
+use strandline_common::principal::Principal;
+use strandline_common::shutdown::Shutdown;
+use strandline_common::transport::{BoxStream, Listener};
+use strandline_config::Values;
+use strandline_config::listener::{self, Endpoint, ListenerSpec};
+use strandline_console::http;
+use strandline_security::listener::{ListenerSecurity, Logins};
 use tokio::sync::mpsc;
 
 use super::BrokerSettings;
 use super::running::StartError;
 use super::{iceberg_catalog, schema_registry};
-use crate::broker::Broker;
-use crate::common::clock::SharedClock;
-use crate::common::http;
-use crate::common::principal::Principal;
-use crate::common::shutdown::Shutdown;
-use crate::common::transport::{BoxStream, Listener};
-use crate::config::Values;
-use crate::config::listener::{self, Endpoint, ListenerSpec};
-use crate::security::listener::{ListenerSecurity, Logins};
 
 /// How long a handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(10);

@@ -5,11 +5,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_common::transport::{SharedTransport, Tcp};
+use strandline_config::{ConfigError, Scope, Values, find, is_foreign, properties};
+use strandline_log::fs::{FileSystem, RealFs, read_file};
+
 use super::properties::Properties;
-use crate::common::clock::{SharedClock, SystemClock};
-use crate::common::transport::{SharedTransport, Tcp};
-use crate::config::{ConfigError, Scope, Values, find, is_foreign, properties};
-use crate::log::fs::{FileSystem, RealFs, read_file};
 
 /// The largest size of a properties file.
 const MAX_PROPERTIES: usize = 1 << 20;
@@ -33,7 +34,7 @@ pub enum SettingsError {
 /// A broker's properties, and its clock, transport and file system.
 ///
 /// ```
-/// use strandline::cluster::BrokerSettings;
+/// use strandline_cluster::BrokerSettings;
 /// let mut settings = BrokerSettings::new();
 /// settings.set("num.partitions", "4");
 /// assert!(settings.is_set("num.partitions"));
@@ -124,7 +125,7 @@ impl BrokerSettings {
         Values::broker(self.properties.iter().map(|(key, value)| (key, value))).map(|(values, _)| values)
     }
 
-    /// Uses another clock for everything, such as a [`ManualClock`](crate::common::clock::ManualClock).
+    /// Uses another clock for everything, such as a [`ManualClock`](strandline_common::clock::ManualClock).
     pub fn with_clock(mut self, clock: SharedClock) -> BrokerSettings {
         self.clock = clock.clone();
         self.socket_clock = clock;
@@ -158,7 +159,7 @@ impl BrokerSettings {
     }
 
     /// Counts requests, bytes and other events from the start of the broker, for
-    /// [`Broker::metrics`](crate::broker::Broker::metrics).
+    /// [`Broker::metrics`](strandline_broker::Broker::metrics).
     pub fn with_metrics(mut self) -> BrokerSettings {
         self.has_metrics = true;
         self

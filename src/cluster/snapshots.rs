@@ -3,14 +3,15 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
+use strandline_config::{Values, broker as key, rules};
+use strandline_log::meta_properties::MetaProperties;
+use strandline_log::shared_offsets;
+use strandline_snapshot::{self as snapshot, CopyError, Manifest, RestoreOptions, Restored, is_archive};
+
 use super::fork::{Selection, in_place};
 use super::local::{LocalCluster, LocalError};
 use super::settings::BrokerSettings;
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use crate::config::{Values, broker as key, rules};
-use crate::log::meta_properties::MetaProperties;
-use crate::log::shared_offsets;
-use crate::snapshot::{self, CopyError, Manifest, RestoreOptions, Restored, is_archive};
 
 /// Returns the node id of a single broker whose settings have none.
 fn default_node() -> NodeId {
@@ -86,7 +87,7 @@ impl BrokerSettings {
         as_of: Option<Timestamp>,
         is_final: bool,
     ) -> Result<Restored, CopyError> {
-        let fail = |error: crate::config::ConfigError| CopyError::File {
+        let fail = |error: strandline_config::ConfigError| CopyError::File {
             path: to.to_owned(),
             source: std::io::Error::other(error.to_string()),
         };

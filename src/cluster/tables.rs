@@ -1,11 +1,12 @@
 //! Reads topics of the brokers in this process as tables, from their logs and without a socket.
 
-use crate::arrow::LogSource;
-use crate::arrow::source::LocalPartition;
-use crate::cluster::LocalCluster;
-use crate::common::ids::Uuid;
-use crate::config::broker as key;
-use crate::protocol::ErrorCode;
+use strandline_arrow::LogSource;
+use strandline_arrow::source::LocalPartition;
+use strandline_common::ids::Uuid;
+use strandline_config::broker as key;
+use strandline_protocol::ErrorCode;
+
+use crate::LocalCluster;
 
 /// Returns the logs of `topic`: that of each partition's leader, up to the current high watermark.
 ///

@@ -6,14 +6,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use strandline_client as client;
+use strandline_client::admin::topics::{CreatedTopic, NewTopic};
+use strandline_client::admin::{Admin, Each};
+use strandline_client::network::Network;
+use strandline_common::ids::NodeId;
+
 use super::local::{LocalCluster, LocalError, Member};
 use super::orders::{Answer, Order};
 use super::runner::BrokerState;
-use crate::client;
-use crate::client::admin::topics::{CreatedTopic, NewTopic};
-use crate::client::admin::{Admin, Each};
-use crate::client::network::Network;
-use crate::common::ids::NodeId;
 
 /// How long a broker may take to answer after the time limit of a wait, or to learn of a change from the controller.
 const LAST_WORD: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Timestamps in text form and in Kafka's: `2013-01-01T05:15:00.000Z` and milliseconds since 1970.
 
-use crate::common::ids::Timestamp;
+use crate::ids::Timestamp;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -98,8 +98,9 @@ fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn times_are_parsed_in_each_format() {

@@ -21,7 +21,7 @@ pub type ProducerEpoch = i16;
 /// Its text form is URL-safe base64 without padding, 22 characters long.
 ///
 /// ```
-/// use strandline::common::ids::Uuid;
+/// use strandline_common::ids::Uuid;
 /// let id: Uuid = "MkU3OEVBNTcwNTJENDM2Qg".parse().unwrap();
 /// assert_eq!(id.to_string(), "MkU3OEVBNTcwNTJENDM2Qg");
 /// assert_eq!(Uuid::ZERO.to_string(), "AAAAAAAAAAAAAAAAAAAAAA");

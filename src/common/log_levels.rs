@@ -1,14 +1,21 @@
 //! The levels of this process's log, which can change while it runs.
 //!
 //! A logger is a part of the code by its path, such as `strandline::replica`. It has the level of the longest path that
-//! it begins with, and otherwise that of `root`.
+//! it begins with, and otherwise that of `root`. Users write these names in their settings, so they do not follow the
+//! crates: [`logger_of`] translates.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::{LevelFilter, ParseError};
+use parking_lot::{Mutex, RwLock};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, ParseError, Targets, filter_fn};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter, time};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 
 /// The logger of all code without a level of its own.
 pub const ROOT: &str = "root";
@@ -29,6 +36,22 @@ pub const PARTS: &[&str] = &[
     "snapshot",
     "tiered",
 ];
+
+/// The modules whose logger is not named after their crate.
+const RENAMED: [(&str, &str); 5] = [
+    ("strandline_arrow::store::joined", "strandline::tiered::joined"),
+    ("strandline_arrow::store", "strandline::tiered::scan"),
+    ("strandline_connection", "strandline::client::connection"),
+    ("strandline_console::http", "strandline::common::http"),
+    ("strandline_tables", "strandline::broker::tables"),
+];
+
+/// Returns the logger of a `tracing` target: `strandline::replica::fetcher` for `strandline_replica::fetcher`.
+pub fn logger_of(target: &str) -> String {
+    let mut names = RENAMED.iter().chain(&[("strandline_", "strandline::")]);
+    let renamed = names.find_map(|(module, logger)| Some(format!("{logger}{}", target.strip_prefix(module)?)));
+    renamed.unwrap_or_else(|| target.to_owned())
+}
 
 /// Hides openraft's log lines, which repeat our own. A user's directive for it takes precedence, because the last one
 /// counts.
@@ -68,19 +91,17 @@ impl Level {
     }
 }
 
-/// Replaces the filter of the log.
-type Apply = Box<dyn Fn(EnvFilter) + Send + Sync>;
-
 /// The levels of a log.
 struct Levels {
     /// The directives with which the process was started.
     given: String,
     /// The levels that were set since.
     set: Mutex<BTreeMap<String, Level>>,
-    apply: Apply,
+    /// What follows from both.
+    filter: RwLock<Targets>,
 }
 
-static LEVELS_OF_THIS_PROCESS: OnceLock<Levels> = OnceLock::new();
+static LEVELS_OF_THIS_PROCESS: OnceLock<Arc<Levels>> = OnceLock::new();
 
 /// Starts the log on stderr with these directives, such as `info,strandline::replica=debug`. If the process already has a
 /// log, that one stays, and its levels cannot change.
@@ -88,21 +109,45 @@ static LEVELS_OF_THIS_PROCESS: OnceLock<Levels> = OnceLock::new();
 /// # Errors
 /// A directive is wrong.
 pub fn start(directives: &str, has_colours: bool) -> Result<(), ParseError> {
-    let given = format!("{QUIET},{directives}");
-    let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::try_new(&given)?).with_writer(std::io::stderr);
-    let log = log.with_ansi(has_colours).with_filter_reloading();
-    let handle = log.reload_handle();
-    if tracing::subscriber::set_global_default(log.finish()).is_ok() {
-        // This fails only if the log is gone, and it is never replaced.
-        let apply: Apply = Box::new(move |filter| drop(handle.reload(filter)));
-        LEVELS_OF_THIS_PROCESS.get_or_init(|| Levels { given, set: Mutex::default(), apply });
+    let levels = Levels::new(directives)?;
+    if tracing::subscriber::set_global_default(levels.log(std::io::stderr, has_colours)).is_ok() {
+        LEVELS_OF_THIS_PROCESS.get_or_init(|| levels);
     }
     Ok(())
 }
 
+fn parse(directives: &str) -> Result<Targets, ParseError> {
+    directives.split(',').map(str::trim).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",").parse()
+}
+
+/// A line of the log: time, level, logger, message and fields.
+struct Line;
+
+impl<S, N> FormatEvent<S, N> for Line
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let (level, logger) = (*event.metadata().level(), logger_of(event.metadata().target()));
+        let colour = match level {
+            tracing::Level::ERROR => "\x1b[31m",
+            tracing::Level::WARN => "\x1b[33m",
+            tracing::Level::INFO => "\x1b[32m",
+            _ => "\x1b[34m",
+        };
+        let [dim, colour, plain] = if line.has_ansi_escapes() { ["\x1b[2m", colour, "\x1b[0m"] } else { [""; 3] };
+        write!(line, "{dim}")?;
+        time::SystemTime.format_time(&mut line)?;
+        write!(line, "{plain} {colour}{:>5}{plain} {dim}{logger}:{plain} ", level.as_str())?;
+        context.format_fields(line.by_ref(), event)?;
+        writeln!(line)
+    }
+}
+
 /// Returns each logger with its level. There are none if the log belongs to the program that started the broker.
 pub fn all() -> BTreeMap<String, Level> {
-    LEVELS_OF_THIS_PROCESS.get().map(Levels::all).unwrap_or_default()
+    LEVELS_OF_THIS_PROCESS.get().map(|levels| levels.all()).unwrap_or_default()
 }
 
 /// Sets the levels of loggers; `None` restores the level with which the process was started.
@@ -113,6 +158,24 @@ pub fn set(changes: Vec<(String, Option<Level>)>) {
 }
 
 impl Levels {
+    fn new(directives: &str) -> Result<Arc<Levels>, ParseError> {
+        let given = format!("{QUIET},{directives}");
+        Ok(Arc::new(Levels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
+    }
+
+    /// Returns a log with these levels.
+    fn log<W>(self: &Arc<Self>, writer: W, has_colours: bool) -> impl Subscriber + Send + Sync + use<W>
+    where
+        W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+    {
+        let levels = self.clone();
+        // It runs once for each place that logs: `tracing` caches the answer.
+        let filter =
+            filter_fn(move |place| levels.filter.read().would_enable(&logger_of(place.target()), place.level()));
+        let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(Line);
+        tracing_subscriber::registry().with(lines).with(filter)
+    }
+
     fn all(&self) -> BTreeMap<String, Level> {
         // Filters of spans are no loggers.
         let directives = self.given.split(',').filter(|part| !part.contains(['[', ']', '{', '}']));
@@ -150,47 +213,61 @@ impl Levels {
         };
         let directives: String = set.iter().map(directive).collect();
         // Each directive was checked, or is made of a known logger and a known level.
-        if let Ok(filter) = EnvFilter::try_new(format!("{}{directives}", self.given)) {
-            (self.apply)(filter);
+        if let Ok(filter) = parse(&format!("{}{directives}", self.given)) {
+            *self.filter.write() = filter;
+            tracing::callsite::rebuild_interest_cache();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::io;
 
     use tracing::subscriber::with_default;
 
     use super::*;
 
+    #[derive(Default)]
+    struct Written(Mutex<Vec<u8>>);
+
+    impl io::Write for &Written {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().write(bytes)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    // One test, because `tracing` has one cache for all threads.
     #[test]
-    fn a_changed_level_applies_at_once() {
-        let given = "warn,strandline::replica=debug";
-        let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(given)).with_filter_reloading();
-        let handle = log.reload_handle();
-        let apply: Apply = Box::new(move |filter| handle.reload(filter).unwrap());
-        let levels = Levels { given: given.to_owned(), set: Mutex::default(), apply };
-        let level = |levels: &Levels, logger: &str| levels.all()[logger].name();
+    fn loggers_filter_and_name_the_lines() {
+        let levels = Levels::new("WARN,strandline::replica=debug,strandline::broker=info,,x[span]=debug").unwrap();
+        let written = Arc::new(Written::default());
+        let level = |logger: &str| levels.all()[logger].name();
         let named = |name| Some(Level::named(name).unwrap());
-        let is_logged = || {
-            let fetcher = tracing::enabled!(target: "strandline::replica::fetcher", tracing::Level::DEBUG);
-            [fetcher, tracing::enabled!(target: "strandline::server", tracing::Level::INFO)]
+        let lines = || {
+            tracing::debug!(target: "strandline_replica::fetcher", node = 1, "a");
+            tracing::info!(target: "strandline_server", "b");
+            tracing::info!(target: "strandline_tables::fill", "c");
+            let text = String::from_utf8(std::mem::take(&mut written.0.lock())).unwrap();
+            text.lines().map(|line| line.split_once("Z ").unwrap().1.to_owned()).collect::<Vec<_>>()
         };
-        with_default(Arc::new(log.finish()), || {
-            assert_eq!(
-                (level(&levels, "strandline::replica"), level(&levels, "strandline::server")),
-                ("DEBUG", "WARN")
-            );
-            assert_eq!(is_logged(), [true, false]);
+        let [a, b, c] = [
+            "DEBUG strandline::replica::fetcher: a node=1",
+            " INFO strandline::server: b",
+            " INFO strandline::broker::tables::fill: c",
+        ];
+        with_default(levels.log(written.clone(), false), || {
+            assert_eq!((level("strandline::replica"), level("strandline::server")), ("DEBUG", "WARN"));
+            assert_eq!(lines(), [a, c]);
             levels.change(vec![("strandline::replica".to_owned(), named("FATAL")), (ROOT.to_owned(), named("INFO"))]);
-            assert_eq!(
-                (level(&levels, "strandline::replica"), level(&levels, "strandline::server")),
-                ("FATAL", "INFO")
-            );
-            assert_eq!(is_logged(), [false, true]);
+            assert_eq!((level("strandline::replica"), level("strandline::server")), ("FATAL", "INFO"));
+            assert_eq!(lines(), [b, c]);
             levels.change(vec![("strandline::replica".to_owned(), None), (ROOT.to_owned(), None)]);
-            assert_eq!(is_logged(), [true, false]);
+            assert_eq!(lines(), [a, c]);
         });
     }
 

@@ -49,7 +49,7 @@ struct Counted {
 
 /// A limit, and the bytes that count against it. Times come from a monotonic clock.
 #[derive(Debug)]
-pub(crate) struct Quota {
+pub struct Quota {
     /// The limit in bytes per second.
     rate: u64,
     windows: Windows,
@@ -65,16 +65,18 @@ impl Default for Quota {
 }
 
 impl Quota {
-    pub(crate) fn set_rate(&mut self, rate: u64) {
+    /// Sets the allowed bytes per second.
+    pub fn set_rate(&mut self, rate: u64) {
         self.rate = rate;
     }
 
-    pub(crate) fn set_windows(&mut self, windows: Windows) {
+    /// Sets the windows over which the rate is measured.
+    pub fn set_windows(&mut self, windows: Windows) {
         self.windows = windows;
     }
 
     /// Counts transferred bytes, whether they were within the limit or not.
-    pub(crate) fn record(&mut self, bytes: u64, now: Duration) {
+    pub fn record(&mut self, bytes: u64, now: Duration) {
         if bytes == 0 {
             return;
         }
@@ -93,7 +95,7 @@ impl Quota {
     }
 
     /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it is now.
-    pub(crate) fn free_at(&self, now: Duration) -> Option<Duration> {
+    pub fn free_at(&self, now: Duration) -> Option<Duration> {
         let memory = self.windows.memory();
         let live = self.counted.iter().filter(|window| now < window.last + memory);
         let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-
-use parking_lot::Mutex;
 
 /// Signals the shutdown to all clones, and tracks the tasks that must end.
 ///

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The tokens that are left under a limit. Times come from a monotonic clock.
 #[derive(Debug, Clone)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     /// Below 0 if too many were spent.
     tokens: f64,
     /// Tokens per second.
@@ -21,33 +21,33 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Returns a full bucket. `burst` is in seconds.
-    pub(crate) fn new(rate: f64, burst: f64, now: Duration) -> TokenBucket {
+    pub fn new(rate: f64, burst: f64, now: Duration) -> TokenBucket {
         TokenBucket { tokens: rate * burst, rate, burst, at: now }
     }
 
     /// Changes the rate. Tokens that no longer fit are lost.
-    pub(crate) fn set_rate(&mut self, rate: f64, now: Duration) {
+    pub fn set_rate(&mut self, rate: f64, now: Duration) {
         *self = TokenBucket { tokens: self.tokens_at(now).min(rate * self.burst), rate, burst: self.burst, at: now };
     }
 
     /// Returns whether there is nothing to remember.
-    pub(crate) fn is_full(&self, now: Duration) -> bool {
+    pub fn is_full(&self, now: Duration) -> bool {
         self.tokens_at(now) >= self.rate * self.burst
     }
 
     /// Returns how long it takes until the bucket is no longer below zero.
-    pub(crate) fn wait(&self, now: Duration) -> Duration {
+    pub fn wait(&self, now: Duration) -> Duration {
         self.time_for(-self.tokens_at(now))
     }
 
     /// Spends tokens, even if there are too few. Returns how long to wait then.
-    pub(crate) fn spend(&mut self, tokens: f64, now: Duration) -> Duration {
+    pub fn spend(&mut self, tokens: f64, now: Duration) -> Duration {
         (self.tokens, self.at) = (self.tokens_at(now) - tokens, now);
         self.wait(now)
     }
 
     /// Spends tokens like [`TokenBucket::spend`], but forgets what takes longer to wait for than one burst lasts.
-    pub(crate) fn spend_and_forget(&mut self, tokens: f64, now: Duration) -> Duration {
+    pub fn spend_and_forget(&mut self, tokens: f64, now: Duration) -> Duration {
         self.tokens = (self.tokens_at(now) - tokens).max(-self.rate * self.burst);
         self.at = now;
         self.wait(now)
@@ -57,7 +57,7 @@ impl TokenBucket {
     ///
     /// # Errors
     /// How long it takes until there are enough.
-    pub(crate) fn try_spend(&mut self, tokens: f64, now: Duration) -> Result<(), Duration> {
+    pub fn try_spend(&mut self, tokens: f64, now: Duration) -> Result<(), Duration> {
         let missing = tokens.min(self.rate * self.burst) - self.tokens_at(now);
         match self.time_for(missing) {
             Duration::ZERO => {

@@ -4,14 +4,14 @@
 //! Defaults are Kafka's, except that `node.id` and `process.roles` have one. Kafka requires them, but here a broker
 //! starts without any configuration.
 
+use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
+use Support::{Honoured, NoEffect};
+
 use super::key::{Range, Support, keys};
 use super::value::{
     Bool, Bytes, DAY, Double, GIB, HOUR, Int, IntMs, KIB, List, Long, LongBytes, MIB, MINUTE, Ms, Password, SECOND,
     Short, Text,
 };
-
-use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
-use Support::{Honoured, NoEffect};
 
 pub(super) const THREADS: Support = NoEffect("threads follow the machine's processors");
 const CHECKPOINTS: Support =

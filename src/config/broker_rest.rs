@@ -3,10 +3,10 @@
 //! They are listed so that any value other than Kafka's default is refused with an error and not silently ignored. A
 //! key that becomes supported moves to [`super::broker`].
 
+use Range::{AtLeast, NonEmpty};
+
 use super::key::{Range, not_yet};
 use super::value::{Bool, Bytes, Class, Double, Int, IntMs, List, LongBytes, Ms, Text};
-
-use Range::{AtLeast, NonEmpty};
 
 not_yet! {
     /// Broker keys that are not supported yet, except those for security.

@@ -2,11 +2,11 @@
 //!
 //! Names and defaults are Kafka's. There are no serializers, because keys and values are bytes.
 
-use super::key::{Range, Support, keys, not_yet};
-use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
-
 use Range::{Any, AtLeast, Between, NonEmpty, OneOf, OneOfIgnoringCase, OneOfOrPrefix, SpecialOrBetween};
 use Support::{Honoured, NoEffect};
+
+use super::key::{Range, Support, keys, not_yet};
+use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
 
 const SYSTEM_BUFFERS: Support = NoEffect("the system sizes socket buffers by itself");
 const NO_METRICS: Support = NoEffect("the client keeps no such metrics");

@@ -1,13 +1,12 @@
 //! The keys of a subscription to the metrics of clients (KIP-714).
 
+use Range::{Any, Between};
+use Support::Honoured;
 use regex::{Regex, RegexBuilder};
 
 use super::key::{Range, Support, keys};
 use super::value::{IntMs, List, MINUTE};
 use super::values::Values;
-
-use Range::{Any, Between};
-use Support::Honoured;
 
 /// The largest compiled pattern, in bytes.
 const LARGEST_PATTERN: usize = 1 << 20;

@@ -1,13 +1,13 @@
 //! A group's keys. They apply to one consumer group instead of the broker's `group.consumer.*` keys.
 
+use Range::AtLeast;
+use Support::Honoured;
+
 use super::broker as b;
 use super::key::{Key, Range, Support, Synonym, keys};
 use super::value::{IntMs, SECOND};
 use super::values::Values;
 use super::{share, streams};
-
-use Range::AtLeast;
-use Support::Honoured;
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }

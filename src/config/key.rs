@@ -268,28 +268,28 @@ macro_rules! keys {
     )+) => {
         $(
             $(#[doc = $text])+
-            pub const $constant: $crate::config::key::Key<$kind> = $crate::config::key::Key::new(&$crate::config::key::KeyDef {
+            pub const $constant: $crate::key::Key<$kind> = $crate::key::Key::new(&$crate::key::KeyDef {
                 name: $name,
-                scope: $crate::config::key::Scope::$scope,
-                config_type: <$kind as $crate::config::value::Kind>::TYPE,
-                unit: <$kind as $crate::config::value::Kind>::UNIT,
-                default: $crate::config::key::keys!(@default $kind, $($default)+),
+                scope: $crate::key::Scope::$scope,
+                config_type: <$kind as $crate::value::Kind>::TYPE,
+                unit: <$kind as $crate::value::Kind>::UNIT,
+                default: $crate::key::keys!(@default $kind, $($default)+),
                 range: $range,
-                importance: $crate::config::key::Importance::$importance,
+                importance: $crate::key::Importance::$importance,
                 support: $support,
-                update: $crate::config::key::keys!(@update $($update)?),
+                update: $crate::key::keys!(@update $($update)?),
                 synonyms: &[$($($synonym),+)?],
                 text: concat!($($text),+),
             });
         )+
         $(#[doc = $about])*
-        pub static $table: &[&$crate::config::key::KeyDef] = &[$($constant.def()),+];
+        pub static $table: &[&$crate::key::KeyDef] = &[$($constant.def()),+];
     };
-    (@default $kind:ty, null) => { $crate::config::value::Literal::Null };
-    (@default $kind:ty, required) => { $crate::config::value::Literal::Required };
+    (@default $kind:ty, null) => { $crate::value::Literal::Null };
+    (@default $kind:ty, required) => { $crate::value::Literal::Required };
     (@default $kind:ty, $value:expr) => { <$kind>::literal($value) };
-    (@update) => { $crate::config::key::Update::ReadOnly };
-    (@update $update:ident) => { $crate::config::key::Update::$update };
+    (@update) => { $crate::key::Update::ReadOnly };
+    (@update $update:ident) => { $crate::key::Update::$update };
 }
 pub(crate) use keys;
 
@@ -302,25 +302,25 @@ macro_rules! not_yet {
         $name:literal $kind:ident ($($default:tt)+) $($range:expr)? $(=> $why:expr)?;
     )+) => {
         $(#[doc = $about])*
-        pub static $table: &[&$crate::config::key::KeyDef] = &[$(
-            &$crate::config::key::KeyDef {
+        pub static $table: &[&$crate::key::KeyDef] = &[$(
+            &$crate::key::KeyDef {
                 name: $name,
-                scope: $crate::config::key::Scope::$scope,
-                config_type: <$kind as $crate::config::value::Kind>::TYPE,
-                unit: <$kind as $crate::config::value::Kind>::UNIT,
-                default: $crate::config::key::keys!(@default $kind, $($default)+),
-                range: $crate::config::key::not_yet!(@range $($range)?),
-                importance: $crate::config::key::Importance::Low,
-                support: $crate::config::key::not_yet!(@support $($why)?),
-                update: $crate::config::key::Update::ReadOnly,
+                scope: $crate::key::Scope::$scope,
+                config_type: <$kind as $crate::value::Kind>::TYPE,
+                unit: <$kind as $crate::value::Kind>::UNIT,
+                default: $crate::key::keys!(@default $kind, $($default)+),
+                range: $crate::key::not_yet!(@range $($range)?),
+                importance: $crate::key::Importance::Low,
+                support: $crate::key::not_yet!(@support $($why)?),
+                update: $crate::key::Update::ReadOnly,
                 synonyms: &[],
                 text: concat!($($text),*),
             }
         ),+];
     };
-    (@range) => { $crate::config::key::Range::Any };
+    (@range) => { $crate::key::Range::Any };
     (@range $range:expr) => { $range };
-    (@support) => { $crate::config::key::Support::NotYet };
-    (@support $why:expr) => { $crate::config::key::Support::NoEffect($why) };
+    (@support) => { $crate::key::Support::NotYet };
+    (@support $why:expr) => { $crate::key::Support::NoEffect($why) };
 }
 pub(crate) use not_yet;

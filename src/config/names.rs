@@ -117,7 +117,7 @@ pub fn markdown() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Scope, find};
+    use crate::{Scope, find};
 
     #[test]
     fn every_name_leads_to_the_same_key() {

@@ -3,12 +3,12 @@
 //! Most of them exist in both scopes. Clients also accept librdkafka's keys for what Java has only in `sasl.jaas.config`
 //! and in keystores ([`super::names`]). [`SecurityKeys`] reads them.
 
+use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
+use Support::{Honoured, NoEffect};
+
 use super::key::{Key, KeyDef, Range, Scope, Support, Update, keys, not_yet};
 use super::value::{Bool, Class, DAY, Double, HOUR, Int, IntMs, Kind, List, Long, Ms, Password, SECOND, Short, Text};
 use super::values::Values;
-
-use Range::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase};
-use Support::{Honoured, NoEffect};
 
 /// The reason for keys that choose between implementations of TLS in Java.
 const JAVA_TLS: Support = NoEffect("it chooses parts of Java's TLS, and there is no Java here");

@@ -1,13 +1,13 @@
 //! The keys of share groups: the broker's, and those that a group sets for itself.
 
+use Range::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
+use Support::{Honoured, NoEffect};
+
 use super::broker::THREADS;
 use super::group::TimeKeys;
 use super::key::{Key, Range, Support, Synonym, keys};
 use super::value::{Bool, Bytes, Int, IntMs, List, MIB, MINUTE, SECOND, Short, Text};
 use super::values::Values;
-
-use Range::{Any, AtLeast, Between, OneOf, OneOfOrPrefix};
-use Support::{Honoured, NoEffect};
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
@@ -225,8 +225,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::Owner;
-    use crate::config::key::Scope;
+    use crate::Owner;
+    use crate::key::Scope;
 
     #[test]
     fn durations_are_read_as_java_reads_them() {

@@ -99,7 +99,7 @@ fn keeping_records(owner: &Owner, key: &str) -> Option<(&'static str, Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{broker, topic};
+    use crate::{broker, topic};
 
     fn broker_with(pairs: &[(&str, &str)]) -> Values {
         Values::broker(pairs.iter().copied()).unwrap().0

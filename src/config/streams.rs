@@ -1,12 +1,12 @@
 //! The keys of streams groups: the broker's, and those that a group sets for itself.
 
+use Range::{Any, AtLeast, OneOf};
+use Support::{Honoured, NoEffect};
+
 use super::group::TimeKeys;
 use super::key::{Range, Support, Synonym, keys};
 use super::value::{Bool, Int, IntMs, List, Long, MINUTE, SECOND, Text};
 use super::values::Values;
-
-use Range::{Any, AtLeast, OneOf};
-use Support::{Honoured, NoEffect};
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }

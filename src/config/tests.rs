@@ -61,7 +61,7 @@ fn every_name_comes_once_in_its_scope() {
 #[test]
 fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
     // DescribeConfigs leaves out the key of restored topics, unless it is set.
-    let restored = crate::config::topic::REMOTE_LOG_RESTORE_FROM.name();
+    let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
     let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || def.name == restored;
     assert_eq!(all(Scope::Topic).filter(|def| !own(def)).count(), 36);
     for def in all(Scope::Topic).filter(|def| def.name != restored) {

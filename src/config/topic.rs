@@ -1,11 +1,11 @@
 //! A topic's keys: the 36 that Kafka 4.4 documents, with Kafka's names, and those of Iceberg tables.
 
+use Range::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
+use Support::{Honoured, NotYet};
+
 use super::broker as b;
 use super::key::{Range, Support, Synonym, keys};
 use super::value::{Bool, Bytes, DAY, Double, GIB, HOUR, Int, KIB, List, LongBytes, MIB, MINUTE, Ms, Text};
-
-use Range::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
-use Support::{Honoured, NotYet};
 
 const fn from(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
@@ -49,7 +49,7 @@ keys! {
         synonyms [from(b::LOG_SEGMENT_DELETE_DELAY_MS.name())];
     /// The number of records after which the log is forced to disk. The default leaves this to the system, and relies
     /// on replication.
-    FLUSH_MESSAGES: crate::config::value::Long = "flush.messages", (i64::MAX), AtLeast(1), Medium, Honoured, ClusterWide,
+    FLUSH_MESSAGES: crate::value::Long = "flush.messages", (i64::MAX), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_FLUSH_INTERVAL_MESSAGES.name())];
     /// The time after which the log is forced to disk. The default leaves this to the system, and relies on
     /// replication.

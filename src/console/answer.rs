@@ -9,9 +9,8 @@ use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use crate::client::ClientError;
-use crate::protocol::ErrorCode;
+use strandline_client::ClientError;
+use strandline_protocol::ErrorCode;
 
 use super::Options;
 

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
-
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 use super::answer::Problem;
 use super::sizes::Sizes;

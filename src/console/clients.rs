@@ -9,10 +9,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
-
-use crate::common::ids::NodeId;
-use crate::common::metrics::samples::Sample;
-use crate::common::metrics::table::{Kind, Metric};
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::samples::Sample;
+use strandline_common::metrics::table::{Kind, Metric};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
@@ -128,8 +127,9 @@ fn grouped(samples: Vec<(NodeId, Vec<Sample>)>) -> BTreeMap<String, (ClientRow, 
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::metrics::samples::Samples;
+
     use super::*;
-    use crate::common::metrics::samples::Samples;
 
     #[test]
     fn the_values_of_a_client_are_under_its_instance() {

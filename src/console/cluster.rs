@@ -5,9 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
-
-use crate::client::metadata::TopicView;
-use crate::common::ids::NodeId;
+use strandline_client::metadata::TopicView;
+use strandline_common::ids::NodeId;
 
 use super::Console;
 use super::answer::Problem;

@@ -11,9 +11,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
-
-use crate::client::network::Network;
-use crate::common::ids::{NodeId, Timestamp};
+use strandline_client::network::Network;
+use strandline_common::ids::{NodeId, Timestamp};
 
 use super::Console;
 use super::answer::{Problem, check_change};

@@ -7,10 +7,9 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
-
-use crate::client::admin::groups::{GroupDescription, GroupListing};
-use crate::client::admin::share_groups::{GroupOffsets, Jobs};
-use crate::common::ids::{Offset, TopicPartition};
+use strandline_client::admin::groups::{GroupDescription, GroupListing};
+use strandline_client::admin::share_groups::{GroupOffsets, Jobs};
+use strandline_common::ids::{Offset, TopicPartition};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};

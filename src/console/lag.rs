@@ -3,13 +3,12 @@
 use std::collections::HashMap;
 
 use futures_util::stream::{self, StreamExt};
-
-use crate::client::admin::record_counts::OffsetRange;
-use crate::client::admin::share_groups::GroupOffsets;
-use crate::client::fetch::FetchBatches;
-use crate::client::offsets::{LATEST, MAX_TIMESTAMP};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::record::batches;
+use strandline_client::admin::record_counts::OffsetRange;
+use strandline_client::admin::share_groups::GroupOffsets;
+use strandline_client::fetch::FetchBatches;
+use strandline_client::offsets::{LATEST, MAX_TIMESTAMP};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_record::batches;
 
 use super::{Console, SOON};
 

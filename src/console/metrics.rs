@@ -12,15 +12,14 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream::{self, StreamExt};
-
-use crate::client::admin::share_groups::GroupOffsets;
-use crate::client::metadata::TopicView;
-use crate::client::offsets::{EARLIEST, LATEST};
-use crate::common::ids::{Offset, TopicPartition};
-use crate::common::metrics::groups::add_progress;
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::common::metrics::text::{Format, encode};
+use strandline_client::admin::share_groups::GroupOffsets;
+use strandline_client::metadata::TopicView;
+use strandline_client::offsets::{EARLIEST, LATEST};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::metrics::groups::add_progress;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_common::metrics::text::{Format, encode};
 
 use super::answer::Problem;
 use super::{Console, PATIENCE, SOON};

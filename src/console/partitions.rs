@@ -5,9 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::Serialize;
-
-use crate::client::offsets::{EARLIEST, LATEST};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use strandline_client::offsets::{EARLIEST, LATEST};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;

@@ -5,14 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_client::admin::Admin;
+use strandline_common::clock::SharedClock;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::client::admin::Admin;
-use crate::common::clock::SharedClock;
-use crate::common::http;
-
 use super::{Console, Options, metrics, pages};
+use crate::http;
 
 /// How long open requests may take when the server ends.
 const ENDING: Duration = Duration::from_millis(500);

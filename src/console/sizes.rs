@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 
 use futures_util::future::join_all;
-
-use crate::client::admin::cluster::{LogDir, LogDirReplica};
-use crate::common::ids::{NodeId, TopicPartition};
+use strandline_client::admin::cluster::{LogDir, LogDirReplica};
+use strandline_common::ids::{NodeId, TopicPartition};
 
 use super::{Console, SOON};
 

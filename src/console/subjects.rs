@@ -6,11 +6,11 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use strandline_registry::client::RegistryError;
+use strandline_registry::{Definition, SchemaType};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::{Console, PATIENCE};
-use crate::registry::client::RegistryError;
-use crate::registry::{Definition, SchemaType};
 
 /// How many lines of a schema are shown.
 const MOST_LINES: usize = 5_000;

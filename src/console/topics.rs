@@ -8,11 +8,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
-
-use crate::client::admin::record_counts::OffsetRange;
-use crate::client::metadata::TopicView;
-use crate::client::offsets::{EARLIEST, LATEST, ListedOffset};
-use crate::common::ids::{Offset, TopicPartition};
+use strandline_client::admin::record_counts::OffsetRange;
+use strandline_client::metadata::TopicView;
+use strandline_client::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline_common::ids::{Offset, TopicPartition};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;

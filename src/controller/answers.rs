@@ -8,14 +8,14 @@
 
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
+use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 
 use super::error::ControllerError;
 use super::{Controller, wire};
-use crate::common::ids::Uuid;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
-use crate::protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
-use crate::protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.

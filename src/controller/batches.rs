@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::{NodeId, Offset, Timestamp};
+use strandline_metadata::MetadataRecord;
+use strandline_record::{Batch, BatchBuilder, BatchOptions, ControlType};
 
 use super::control;
 use super::error::ControllerError;
 use super::types::{Content, Entry, LogId, Membership, log_id};
-use crate::common::ids::{NodeId, Offset, Timestamp};
-use crate::metadata::MetadataRecord;
-use crate::record::{Batch, BatchBuilder, BatchOptions, ControlType};
 
 /// The size limit of a metadata batch, compressed and decompressed.
 pub(super) const MAX_BATCH: usize = 64 << 20;

@@ -14,12 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
+use strandline_protocol::{Message, Str, message};
+use strandline_record::{BatchBuilder, BatchOptions, ControlType};
 
 use super::error::ControllerError;
 use super::types::{LogId, Membership, StoredMembership, Voter, epoch, log_id, membership};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
-use crate::protocol::{Message, Str, message};
-use crate::record::{BatchBuilder, BatchOptions, ControlType};
 
 /// Kafka's name for the controller listener, used in the voters record.
 const LISTENER: &str = "CONTROLLER";

@@ -27,11 +27,11 @@ use openraft::ServerState;
 use openraft::raft::{VoteRequest, VoteResponse};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use strandline_common::ids::NodeId;
 
 use super::leadership::SLOWEST_DISK;
 use super::types::{Vote, Voter};
 use super::{Core, vote};
-use crate::common::ids::NodeId;
 
 /// How often the random time and the timeout of a pre-vote may double.
 const MAX_DOUBLINGS: u32 = 3;

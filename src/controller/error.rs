@@ -1,10 +1,10 @@
 //! Errors when reading or writing the metadata.
 
-use crate::common::ids::Offset;
-use crate::log::{AppendError, ReadError, StorageError};
-use crate::metadata::image::ImageError;
-use crate::metadata::records::RecordError;
-use crate::record::BatchError;
+use strandline_common::ids::Offset;
+use strandline_log::{AppendError, ReadError, StorageError};
+use strandline_metadata::image::ImageError;
+use strandline_metadata::records::RecordError;
+use strandline_record::BatchError;
 
 /// Why the metadata cannot be read or written.
 #[derive(Debug, thiserror::Error)]

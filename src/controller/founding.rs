@@ -18,16 +18,16 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
+use strandline_log::dir::make_root;
+use strandline_log::fs::{Durability, FileSystem, replace_file};
+use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metadata::{Image, MetadataRecord};
 
 use super::error::ControllerError;
 use super::snapshot::SnapshotId;
 use super::types::{StoredMembership, Voter, log_id, membership};
 use super::{Core, ended, snapshot};
-use crate::common::ids::{NodeId, Timestamp, TopicPartition};
-use crate::log::dir::make_root;
-use crate::log::fs::{Durability, FileSystem, replace_file};
-use crate::metadata::topic_name::METADATA_TOPIC;
-use crate::metadata::{Image, MetadataRecord};
 
 /// The pause before a node that did not answer is asked again.
 const REST: Duration = Duration::from_millis(20);

@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_metadata::Refusal;
+use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::types::Voter;
 use super::{Controller, Core};
-use crate::common::ids::{NodeId, Uuid};
-use crate::metadata::Refusal;
-use crate::protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
-use crate::protocol::{ErrorCode, Str};
 
 /// How long to wait for a response before another node is asked.
 const PATIENCE: Duration = Duration::from_secs(2);

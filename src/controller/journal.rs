@@ -27,19 +27,19 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::fs::SharedFs;
+use strandline_log::roll::{FlushJob, Synced};
+use strandline_log::{Log, LogConfig, LogDir};
+use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metadata::{Image, MetadataRecord};
+use strandline_record::batches as batches_in;
 
 use super::batches::{self, parse};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::{Content, Entry, LogId, StoredMembership, Vote, Voter, log_id, membership};
 use super::{SnapshotLimits, vote};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::log::fs::SharedFs;
-use crate::log::roll::{FlushJob, Synced};
-use crate::log::{Log, LogConfig, LogDir};
-use crate::metadata::topic_name::METADATA_TOPIC;
-use crate::metadata::{Image, MetadataRecord};
-use crate::record::batches as batches_in;
 
 /// How many bytes of the log are read at a time.
 const READ: usize = 8 << 20;
@@ -391,7 +391,7 @@ impl Journal {
     /// Handles the result of [`FlushJob::run`].
     pub(super) fn flushed(
         &mut self,
-        result: Result<Synced, crate::log::StorageError>,
+        result: Result<Synced, strandline_log::StorageError>,
         now: Timestamp,
     ) -> Result<(), ControllerError> {
         Ok(self.log.flushed(result, now)?)

@@ -18,11 +18,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
+use strandline_common::ids::{LeaderEpoch, NodeId};
+use strandline_metadata::{Image, Refusal};
 
 use super::types::{Vote, Voter, epoch};
 use super::{Core, election};
-use crate::common::ids::{LeaderEpoch, NodeId};
-use crate::metadata::{Image, Refusal};
 
 /// How often to try to restart openraft after a disk failure, if no client requests a change.
 const REVIVAL: Duration = Duration::from_secs(1);

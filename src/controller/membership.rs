@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
+use strandline_metadata::Refusal;
+use strandline_protocol::ErrorCode;
 
 use super::types::{Types, Voter, epoch};
 use super::{Controller, Core};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
-use crate::metadata::Refusal;
-use crate::protocol::ErrorCode;
 
 /// The state of the quorum, as its leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

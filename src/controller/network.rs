@@ -21,17 +21,17 @@ use openraft::raft::{
 };
 use openraft::{AnyError, RaftNetwork, RaftNetworkFactory, SnapshotSegmentId};
 use parking_lot::{Mutex, RwLock};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, Timestamp};
+use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
+use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
+use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::election::Candidacy;
 use super::types::{Types, Vote, Voter};
 use super::wire;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{NodeId, Timestamp};
-use crate::protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
-use crate::protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
-use crate::protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
-use crate::protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
-use crate::protocol::{ErrorCode, Str};
 
 /// The pause before an unreachable controller is tried again: the first one and the longest one.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
+use strandline_common::clock::SharedClock;
+use strandline_config::{Values, broker as key};
+use strandline_connection::Doors;
 
 use super::error::ControllerError;
 use super::network::QuorumNetwork;
 use super::types::Voter;
-use crate::client::Doors;
-use crate::common::clock::SharedClock;
-use crate::config::{Values, broker as key};
 
 /// How many entries that a snapshot replaces are kept for nodes that are only a little behind.
 pub(super) const KEPT_FOR_OTHERS: u64 = 1_000;

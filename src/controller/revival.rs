@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use openraft::{Config, ServerState};
+use strandline_common::ids::NodeId;
 
 use super::error::ControllerError;
 use super::network::{Peers, Ways};
@@ -18,7 +19,6 @@ use super::state_machine::{AppliedState, StateMachine};
 use super::storage::{self, LogStore, Store};
 use super::types::Raft;
 use super::{Core, ended};
-use crate::common::ids::NodeId;
 
 /// Starts openraft with the existing state.
 pub(super) async fn raise(

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 /// How often the sessions are checked during one session timeout.
 const LOOKS: u32 = 16;

@@ -19,15 +19,15 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_there, with_suffix};
+use strandline_metadata::{Image, MetadataRecord};
+use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches};
 
 use super::batches::MAX_BATCH;
 use super::control;
 use super::error::ControllerError;
 use super::types::{LogId, Membership, StoredMembership, Voter};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::log::fs::{FileSystem, OpenMode, read_file, remove_if_there, with_suffix};
-use crate::metadata::{Image, MetadataRecord};
-use crate::record::{BatchBuilder, BatchOptions, ControlType, batches};
 
 /// The size limit of a snapshot.
 pub(super) const MAX_LEN: usize = 1 << 30;

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use parking_lot::{Mutex, RwLock};
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_metadata::{Image, MetadataRecord};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::error::ControllerError;
@@ -18,8 +20,6 @@ use super::storage::Store;
 use super::types::{
     Content, Entry, LogId, Outcome, SnapshotBytes, SnapshotMeta, StorageFault, StoredMembership, Types, epoch,
 };
-use crate::common::ids::{Offset, Timestamp};
-use crate::metadata::{Image, MetadataRecord};
 
 /// A message to subscribers.
 #[derive(Debug, Clone)]

@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::shutdown::Shutdown;
+use strandline_log::fs::{Durability, SharedFs};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
@@ -18,9 +21,6 @@ use super::error::ControllerError;
 use super::journal::Journal;
 use super::types::{Entry, LogId, StorageFault, Types, Vote, Voter};
 use super::vote;
-use crate::common::clock::SharedClock;
-use crate::common::shutdown::Shutdown;
-use crate::log::fs::{Durability, SharedFs};
 
 /// How many bytes of entries are sent at once.
 const SENT_AT_ONCE: usize = 1 << 20;
@@ -100,7 +100,7 @@ impl Store {
         {
             let delay = *self.delay.lock() * syncs;
             if !delay.is_zero() {
-                crate::common::clock::SystemClock::shared().sleep(delay).await;
+                strandline_common::clock::SystemClock::shared().sleep(delay).await;
             }
         }
         self.work(job).await

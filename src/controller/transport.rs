@@ -7,17 +7,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_connection::Doors;
+use strandline_connection::{Connection, ConnectionOptions};
+use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
+use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
+use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
+use strandline_protocol::{Request, Str};
 use tokio::sync::Mutex;
 
 use super::network::{Asking, QuorumNetwork};
 use super::types::Voter;
-use crate::client::Doors;
-use crate::client::connection::{Connection, ConnectionOptions};
-use crate::protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
-use crate::protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
-use crate::protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
-use crate::protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
-use crate::protocol::{Request, Str};
 
 /// The version of the messages.
 const VERSION: i16 = 0;

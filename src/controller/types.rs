@@ -18,11 +18,11 @@ use bytes::Bytes;
 use openraft::entry::{FromAppData, RaftEntry, RaftPayload};
 use openraft::log_id::RaftLogId;
 use openraft::{CommittedLeaderId, RaftTypeConfig, TokioRuntime};
+use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
+use strandline_metadata::MetadataRecord;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 
 use super::snapshot::MAX_LEN;
-use crate::common::ids::{LeaderEpoch, NodeId, Uuid};
-use crate::metadata::MetadataRecord;
 
 /// A controller or an observer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

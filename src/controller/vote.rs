@@ -15,11 +15,11 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
 
 use super::error::ControllerError;
 use super::types::{Vote, Voter, epoch};
-use crate::common::ids::{NodeId, Uuid};
-use crate::log::fs::{Durability, FileSystem, read_file, replace_file};
 
 /// The file's name.
 pub(super) const FILE: &str = "quorum-state";
@@ -84,8 +84,9 @@ fn failed(path: &Path, problem: String) -> ControllerError {
 
 #[cfg(test)]
 mod tests {
+    use strandline_log::fs::memory::MemoryFs;
+
     use super::*;
-    use crate::log::fs::memory::MemoryFs;
 
     #[test]
     fn a_stored_vote_is_read_back_without_the_leadership() {

@@ -4,18 +4,18 @@
 //! cannot be decoded are rejected. Entries that pass can be written to the log.
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse};
+use strandline_common::ids::NodeId;
+use strandline_protocol::Str;
+use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_snapshot::QuorumSnapshotRequest;
+use strandline_protocol::messages::quorum_vote::{
+    QuorumEntryId, QuorumTerm, QuorumVoteRequest, QuorumVoteResponse, QuorumWay,
+};
+use strandline_protocol::primitives::Records;
 
 use super::error::ControllerError;
 use super::types::{Content, Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, epoch, log_id};
 use super::{batches, control, vote};
-use crate::common::ids::NodeId;
-use crate::protocol::Str;
-use crate::protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
-use crate::protocol::messages::quorum_snapshot::QuorumSnapshotRequest;
-use crate::protocol::messages::quorum_vote::{
-    QuorumEntryId, QuorumTerm, QuorumVoteRequest, QuorumVoteResponse, QuorumWay,
-};
-use crate::protocol::primitives::Records;
 
 /// A quorum never gets this far. The limit ensures that each election has a next term.
 const LAST_TERM: u64 = 1 << 30;

@@ -35,13 +35,13 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
+use strandline_config::Values;
+use strandline_log::Guard;
+use strandline_metadata::Image;
+use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::records::RecordError;
-use crate::common::ids::{LeaderEpoch, ProducerEpoch, ProducerId, Timestamp};
-use crate::config::Values;
-use crate::log::Guard;
-use crate::metadata::Image;
-use crate::protocol::{EncodeError, ErrorCode};
 
 /// A replicated state machine whose records are one partition of an internal topic.
 pub trait Coordinator: fmt::Debug + Send + Sized + 'static {

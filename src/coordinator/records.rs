@@ -14,13 +14,13 @@
 //! compacted by key: the last record of a key is its state, and replaying all records in order restores the state.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
 use super::groups::consumer::records::{self as consumer, ConsumerRecord};
 use super::groups::offsets::CommittedOffset;
 use super::groups::share::records::{self as share, ShareRecord};
 use super::groups::streams::records::{self as streams, StreamsRecord};
-use crate::common::ids::{Timestamp, Uuid};
-use crate::protocol::{DecodeError, EncodeError, Message, Str, message};
 
 message! {
     /// The key of an offset's record.

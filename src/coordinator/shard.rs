@@ -8,6 +8,12 @@ mod streams;
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::{ProducerId, Timestamp};
+use strandline_config::{Values, broker};
+use strandline_log::Guard;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+
 use super::groups::admin::{self, DeletedGroup, DescribedGroup, GroupProgress, ListedGroup};
 use super::groups::classic::group::{ClassicGroup, GroupState};
 use super::groups::classic::heartbeat::{HeartbeatRequest, heartbeat};
@@ -28,12 +34,6 @@ use super::machine::{Producer, Token, TransactionEnd, Transactional};
 use super::records::Record;
 use super::step::{After, Reply, Step, TransactionEnded, Writes};
 use super::timers::Timers;
-use crate::common::ids::{ProducerId, Timestamp};
-use crate::config::{Values, broker};
-use crate::log::Guard;
-use crate::metadata::Image;
-use crate::protocol::ErrorCode;
-
 use shares::Shares;
 
 pub use shares::{MovedPartition, ShareOffsetsChanged};

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::ProducerId;
+use strandline_protocol::ErrorCode;
+
 use super::groups::admin::DeletedGroup;
 use super::groups::classic::join::JoinReply;
 use super::groups::classic::leave::LeaveReply;
@@ -15,8 +18,6 @@ use super::groups::streams::heartbeat::StreamsHeartbeatResult;
 use super::machine::{self, ReplyToken, Token, TransactionEnd, Transactional, WriteId, replies};
 use super::records::Record;
 use super::shard::{ChangedGroup, ChangedShare, ChangedStreams, ShareOffsetsChanged, ShareReplies};
-use crate::common::ids::ProducerId;
-use crate::protocol::ErrorCode;
 
 /// Records of groups to append together.
 pub type Write = machine::Write<Record>;

@@ -343,9 +343,10 @@ fn is_less(kind: Physical, one: &[u8], other: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::iceberg::schema::Field;
     use arrow_array::{BinaryArray, Int64Array, TimestampMillisecondArray};
+
+    use super::*;
+    use crate::schema::Field;
 
     const DAY: i64 = 86_400_000;
 

@@ -355,7 +355,7 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::metadata::Partitioning;
+    use crate::metadata::Partitioning;
 
     #[test]
     fn lists_of_files_survive_a_round_trip() {

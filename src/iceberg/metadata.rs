@@ -9,11 +9,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::IcebergError;
 use super::fields::FieldColumns;
 use super::schema::Schema;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
 
 /// The name of the branch that readers see.
 const MAIN: &str = "main";

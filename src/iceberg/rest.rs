@@ -109,14 +109,14 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::iceberg::metadata::{NewSnapshot, Partitioning};
-    use crate::iceberg::schema::{Field, Plain};
+    use crate::metadata::{NewSnapshot, Partitioning};
+    use crate::schema::{Field, Plain};
 
     #[test]
     fn a_table_of_the_same_name_is_recognized_by_its_folder() {
         let at =
             |folder: &str| TableMetadata::new([0; 16], folder.to_owned(), Schema::default(), 0, Partitioning::Day, 0);
-        let (id, other) = (crate::common::ids::Uuid::random(), crate::common::ids::Uuid::random());
+        let (id, other) = (strandline_common::ids::Uuid::random(), strandline_common::ids::Uuid::random());
         for (folder, expected) in [
             (format!("s3://a/c/o.v1-{id}"), Origin::Other),
             (format!("s3://a/c/o.v1-{other}"), Origin::DeletedTopic),

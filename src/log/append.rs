@@ -7,6 +7,8 @@
 use std::io::IoSlice;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_record::{Batch, BatchError, EndTxnMarker, TimestampType};
 
 use super::error::{AppendError, RecordError, StorageError, timestamp_text};
 use super::fs::Durability;
@@ -15,11 +17,9 @@ use super::producer_state::{ProducerBatch, Verdict};
 use super::segment::BatchInfo;
 use super::transaction_index::{self, AbortedTxn};
 use super::verification::{FirstBatch, Guard};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::record::{Batch, BatchError, EndTxnMarker, TimestampType};
 
 /// The maximum decompressed size of a batch.
-pub(crate) const DECOMPRESSED_LIMIT: usize = 256 << 20;
+pub const DECOMPRESSED_LIMIT: usize = 256 << 20;
 
 /// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

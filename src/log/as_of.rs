@@ -4,11 +4,12 @@
 //! later timestamp stays if a marker that is older than the moment follows it. Otherwise a transaction that was committed by
 //! then would lose records.
 
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_record::{Batch, BatchError, RecordView, batches};
+
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::AppendError;
 use super::log::{Log, LogReader};
-use crate::common::ids::{Offset, Timestamp};
-use crate::record::{Batch, BatchError, RecordView, batches};
 
 /// How much of a log is read at a time.
 const READ: usize = 4 << 20;

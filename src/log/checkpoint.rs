@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
+use strandline_common::ids::{Offset, TopicPartition};
+
 use super::error::{Damage, StorageError};
 use super::fs::{Durability, FileSystem, read_file, replace_file};
-use crate::common::ids::{Offset, TopicPartition};
 
 /// Recovery points: everything before them is synced.
 pub const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
@@ -102,9 +103,10 @@ pub fn write(fs: &dyn FileSystem, root: &Path, name: &str, offsets: &Offsets) ->
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::log::fs::RealFs;
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::fs::RealFs;
 
     #[test]
     fn a_checkpoint_is_kafkas_text() {

@@ -29,6 +29,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+
 use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::handles::Handles;
@@ -39,7 +41,6 @@ use super::producer_state::ProducerEntry;
 use super::retention::RemovedSegments;
 use super::segment::{self, LOG, Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
-use crate::common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use markers::Effects;
 
 pub use rewrite::Rewrite;

@@ -3,8 +3,8 @@
 //! It is a plain value. The layer that resolves the topic's configuration creates it, and replaces it as a whole when
 //! the configuration changes. Names and defaults are those of Kafka's topic keys.
 
-use crate::common::ids::Timestamp;
-use crate::record::{Compression, TimestampType};
+use strandline_common::ids::Timestamp;
+use strandline_record::{Compression, TimestampType};
 
 /// The configuration of one partition's log. All sizes are in bytes, all times in milliseconds.
 #[derive(Debug, Clone, PartialEq)]

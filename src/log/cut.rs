@@ -17,6 +17,8 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+
 use super::error::StorageError;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_there, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
@@ -24,7 +26,6 @@ use super::log::{Log, View};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, TIME_INDEX, TXN_INDEX};
 use super::transaction_index::AbortedTxn;
 use super::{partition_metadata, producer_snapshot};
-use crate::common::ids::{LeaderEpoch, Offset, Uuid};
 
 /// How often a segment's path is read again after its files were renamed.
 const ATTEMPTS: usize = 3;

@@ -19,6 +19,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+
 use super::checkpoint::{self, Offsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
@@ -28,7 +30,6 @@ use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
 use super::segment::Segment;
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 
 /// The clean-shutdown file's name.
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -389,8 +390,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::log::fs::memory::MemoryFs;
-    use crate::log::fs::{RealFs, SharedFs};
+    use crate::fs::memory::MemoryFs;
+    use crate::fs::{RealFs, SharedFs};
 
     fn open(root: &Path) -> Result<LogDir, StorageError> {
         LogDir::open(Handles::new(RealFs::shared(), 64), root, "4711")

@@ -3,8 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::{Offset, ProducerId, Timestamp};
+
 use super::producer_state::SequenceError;
-use crate::common::ids::{Offset, ProducerId, Timestamp};
 
 /// A file's content is inconsistent; the text says how. The text may quote a long line of the file, so only its start
 /// is shown.
@@ -97,7 +98,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// An I/O error while trying `what` on `path`.
-    pub(crate) fn io<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + use<'a> {
+    pub fn io<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> StorageError + use<'a> {
         move |source| StorageError::Io { what, path: path.to_owned(), source }
     }
 }

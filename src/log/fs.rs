@@ -30,8 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-
-use crate::common::ids::Timestamp;
+use strandline_common::ids::Timestamp;
 
 pub use read_only::ReadOnlyFs;
 pub use real::RealFs;

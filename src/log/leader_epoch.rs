@@ -18,10 +18,11 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::{LeaderEpoch, Offset};
+
 use super::checkpoint;
 use super::error::{Damage, StorageError};
 use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
-use crate::common::ids::{LeaderEpoch, Offset};
 
 /// The file's name.
 pub const FILE: &str = "leader-epoch-checkpoint";

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
 use super::config::LogConfig;
 use super::error::StorageError;
@@ -23,7 +24,6 @@ use super::producer_state::ProducerStates;
 use super::segment::{Segment, Shape};
 use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
 /// One partition's log on disk, for writing.
 #[derive(Debug)]
@@ -237,8 +237,8 @@ impl Log {
     }
 
     /// Returns the state of the producers, for a test that damages it.
-    #[cfg(test)]
-    pub(crate) fn producers_mut(&mut self) -> &mut ProducerStates {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn producers_mut(&mut self) -> &mut ProducerStates {
         &mut self.producers
     }
 

@@ -13,9 +13,10 @@
 
 use std::path::Path;
 
+use strandline_common::ids::{NodeId, Uuid};
+
 use super::error::{Damage, StorageError};
 use super::fs::{Durability, FileSystem, read_file, replace_file};
-use crate::common::ids::{NodeId, Uuid};
 
 /// The file's name.
 pub const FILE: &str = "meta.properties";

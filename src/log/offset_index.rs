@@ -14,22 +14,22 @@
 //! indexes rebuilt; before the recovery point, the indexes are synced. An index that is missing, or not ascending
 //! within its segment, is rebuilt on first use.
 
-use crate::common::ids::Offset;
+use strandline_common::ids::Offset;
 
 /// The size of an entry in bytes.
-pub(crate) const ENTRY_LEN: usize = 8;
+pub const ENTRY_LEN: usize = 8;
 
 /// An entry: the last offset of a batch, and the position where the batch begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// The last offset of the batch.
-    pub(crate) offset: Offset,
+    pub offset: Offset,
     /// The position in the segment where the batch begins.
-    pub(crate) position: u32,
+    pub position: u32,
 }
 
 /// Returns the bytes of an entry.
-pub(crate) fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
+pub fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..4].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
     bytes[4..].copy_from_slice(&entry.position.to_be_bytes());
@@ -38,7 +38,7 @@ pub(crate) fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
 
 /// A view of an index's bytes as entries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct OffsetIndex<'a> {
+pub struct OffsetIndex<'a> {
     base: Offset,
     entries: &'a [[u8; ENTRY_LEN]],
     /// Whether the bytes end with a complete entry.
@@ -47,13 +47,13 @@ pub(crate) struct OffsetIndex<'a> {
 
 impl<'a> OffsetIndex<'a> {
     /// Creates a view of the complete entries in `bytes`. The segment begins at offset `base`.
-    pub(crate) fn new(base: Offset, bytes: &'a [u8]) -> OffsetIndex<'a> {
+    pub fn new(base: Offset, bytes: &'a [u8]) -> OffsetIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
         OffsetIndex { base, entries, whole: rest.is_empty() }
     }
 
     /// Iterates over all entries in order.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
         self.entries.iter().map(|bytes| self.decode(bytes))
     }
 
@@ -75,7 +75,7 @@ impl<'a> OffsetIndex<'a> {
 
     /// Returns the position from which to search for `offset`: the batch of the last entry at or before it, or the
     /// segment's start.
-    pub(crate) fn floor(&self, offset: Offset) -> u32 {
+    pub fn floor(&self, offset: Offset) -> u32 {
         let after = self.entries.partition_point(|entry| self.decode(entry).offset <= offset);
         self.get(after.wrapping_sub(1)).map_or(0, |entry| entry.position)
     }

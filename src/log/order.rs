@@ -5,8 +5,8 @@
 //! point, or closed cleanly) is not scanned. So every walk over such a segment checks the order as far as it goes.
 //! Invalid files that other software wrote are then reported as damaged, instead of sending a reader back and forth.
 
-use crate::common::ids::Offset;
-use crate::record::Batch;
+use strandline_common::ids::Offset;
+use strandline_record::Batch;
 
 /// The state of a walk over a segment.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +48,9 @@ impl Order {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions};
+
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions};
 
     fn take(order: &mut Order, base_offset: Offset, last_delta: i32) -> Result<(), String> {
         let mut builder = BatchBuilder::new(BatchOptions::default());

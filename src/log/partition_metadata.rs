@@ -12,9 +12,10 @@
 
 use std::path::Path;
 
+use strandline_common::ids::Uuid;
+
 use super::error::{Damage, StorageError};
 use super::fs::{Durability, FileSystem, read_file, replace_file};
-use crate::common::ids::Uuid;
 
 /// The file's name.
 pub const FILE: &str = "partition.metadata";

@@ -17,10 +17,11 @@
 
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::Offset;
+
 use super::error::Damage;
 use super::producer_snapshot::{self, i64_at, u32_at};
 use super::producer_state::{ProducerBatch, ProducerStates};
-use crate::common::ids::Offset;
 
 const ENTRY_LEN: usize = 42;
 

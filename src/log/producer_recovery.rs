@@ -5,6 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_common::ids::Offset;
+use strandline_record::EndTxnMarker;
+
 use super::append::producer_batch;
 use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
@@ -13,8 +16,6 @@ use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
 use super::{producer_history, producer_snapshot};
-use crate::common::ids::Offset;
-use crate::record::EndTxnMarker;
 
 /// About how many bytes before a snapshot are read if it has no history. Batches in flight are close to each other.
 const READ_BACK: u64 = 16 << 20;

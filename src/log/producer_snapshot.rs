@@ -17,10 +17,11 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::{Offset, ProducerId};
+
 use super::error::Damage;
 use super::producer_history;
 use super::producer_state::{BatchMetadata, ProducerEntry, ProducerStates};
-use crate::common::ids::{Offset, ProducerId};
 
 const VERSION: i16 = 1;
 const HEADER_LEN: usize = 10;
@@ -155,9 +156,10 @@ pub(super) fn i64_at(bytes: &[u8], at: usize) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::log::producer_state::ProducerBatch;
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::producer_state::ProducerBatch;
 
     fn states() -> ProducerStates {
         let mut states = ProducerStates::new();

@@ -13,8 +13,9 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
+use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+
 use super::verification::Verified;
-use crate::common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
 /// How many batches are kept for each producer.
 const BATCHES: usize = 5;
@@ -353,8 +354,8 @@ impl ProducerStates {
     }
 
     /// Keeps only the last batch of each producer, as Kafka's snapshot does. A simulation must detect this.
-    #[cfg(test)]
-    pub(crate) fn forget_history(&mut self) {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn forget_history(&mut self) {
         self.producers
             .values_mut()
             .for_each(|entry| drop(entry.batches.drain(..entry.batches.len().saturating_sub(1))));

@@ -6,14 +6,14 @@
 use std::io;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_record::{Batch, batches};
 
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
 use super::log::{LogReader, View};
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::record::{Batch, batches};
 
 /// The result of a read.
 #[derive(Debug, Clone)]
@@ -265,7 +265,7 @@ fn last_whole_batch(segment: &Segment, start: u64, limit: u64) -> io::Result<u64
 }
 
 /// Returns the first record of the batch in `bytes` for which `wanted` is true.
-pub(crate) fn first_record(
+pub fn first_record(
     bytes: &[u8],
     wanted: impl Fn(&TimestampOffset) -> bool,
 ) -> Result<Option<TimestampOffset>, String> {

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use strandline_common::ids::{Offset, TopicPartition};
 
 use super::checkpoint::{self, Offsets};
 use super::config::LogConfig;
@@ -32,7 +33,6 @@ use super::meta_properties::MetaProperties;
 use super::producer_recovery::find_producers;
 use super::recovery::{Checked, Names, base_of, check, sort_out, swapped_range};
 use super::segment::{LOG, Segment, Shape};
-use crate::common::ids::{Offset, TopicPartition};
 
 /// A data dir that is only read; see the module.
 #[derive(Debug)]

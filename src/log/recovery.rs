@@ -16,6 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use strandline_common::ids::Offset;
+use strandline_record::{Batch, batches};
 
 use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
@@ -29,8 +31,6 @@ use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, Shape, TIME_INDEX, TXN_INDEX};
 use super::transaction_index::AbortedTxn;
 use super::verification::Verifications;
-use crate::common::ids::Offset;
-use crate::record::{Batch, batches};
 
 impl Log {
     /// Opens the log in a folder, or creates an empty one. The report says what was scanned, and what was dropped.

@@ -10,10 +10,11 @@
 
 use std::path::PathBuf;
 
+use strandline_common::ids::Timestamp;
+
 use super::fs::remove_if_there;
 use super::log::Log;
 use super::segment::Segment;
-use crate::common::ids::Timestamp;
 
 /// The name of a reserved file.
 const NAME: &str = "next-segment.tmp";
@@ -58,11 +59,12 @@ mod tests {
     use std::path::Path;
     use std::time::Duration;
 
+    use strandline_common::clock::SystemClock;
+
     use super::*;
-    use crate::common::clock::SystemClock;
-    use crate::log::fs::RealFs;
-    use crate::log::tests::{NOW, all, batch, options};
-    use crate::log::{LogConfig, LogOptions};
+    use crate::fs::RealFs;
+    use crate::tests::{NOW, all, batch, options};
+    use crate::{LogConfig, LogOptions};
 
     /// The space of a file on the disk.
     fn space(path: &Path) -> u64 {

@@ -16,13 +16,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use strandline_common::ids::{Offset, Timestamp};
+
 use super::error::StorageError;
 use super::fs::SharedFs;
 use super::fs::remove_if_there;
 use super::log::Log;
 use super::producer_snapshot;
 use super::segment::{self, Segment, TXN_INDEX};
-use crate::common::ids::{Offset, Timestamp};
 
 /// Segments that were removed from their log. Their files must be unlinked after `file.delete.delay.ms`.
 #[derive(Debug)]

@@ -12,6 +12,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_common::ids::{Offset, Timestamp};
+
 use super::error::StorageError;
 use super::fs::handles::Handles;
 use super::fs::{Durability, FileSystem, replace_file};
@@ -19,7 +21,6 @@ use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Active, Log};
 use super::segment::Segment;
 use super::{producer_history, producer_snapshot};
-use crate::common::ids::{Offset, Timestamp};
 
 /// The files that must be synced before the recovery point may move to `up_to`. It runs without access to the log.
 #[derive(Debug)]
@@ -68,8 +69,8 @@ impl FlushJob {
     }
 
     /// Reports success without syncing. A test must detect this.
-    #[cfg(test)]
-    pub(crate) fn skip(self) -> Result<Synced, StorageError> {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn skip(self) -> Result<Synced, StorageError> {
         Ok(self.synced)
     }
 }

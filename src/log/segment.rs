@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_record::{Batch, batches};
 
 use super::error::StorageError;
 use super::fs::handles::{Handle, Handles};
@@ -29,8 +31,6 @@ use super::index_file::IndexFile;
 use super::offset_index::{self, OffsetIndex};
 use super::order::Order;
 use super::time_index::{self, TimeIndex};
-use crate::common::ids::{Offset, Timestamp};
-use crate::record::{Batch, batches};
 
 /// The suffixes of a segment's files, after the base offset.
 pub(crate) const SUFFIXES: [&str; 4] = [LOG, INDEX, TIME_INDEX, TXN_INDEX];

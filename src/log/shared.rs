@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
+use strandline_common::ids::Offset;
+
 use super::error::StorageError;
 use super::fs::handles::Handles;
 use super::fs::{FileSystem, SharedFs};
 use super::segment::{self, LOG};
 use super::transaction_index::{self, AbortedTxn};
-use crate::common::ids::Offset;
 
 /// How many files stay open.
 const MAX_OPEN_FILES: usize = 16;

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeSet;
 
+use strandline_common::ids::Offset;
+use strandline_record::{EndTxnMarker, batches};
+
 use super::transaction_index::AbortedTxn;
-use crate::common::ids::Offset;
-use crate::record::{EndTxnMarker, batches};
 
 /// The part of a response that a consumer of committed records uses.
 #[derive(Debug, Default)]
-pub(crate) struct Committed {
+pub struct Committed {
     /// The key and value of each record that is not aborted.
-    pub(crate) records: Vec<(String, String)>,
+    pub records: Vec<(String, String)>,
     /// The offsets of the markers.
-    pub(crate) markers: Vec<Offset>,
+    pub markers: Vec<Offset>,
     /// The offset of the next fetch; `None` if the response has no batch.
-    pub(crate) next: Option<Offset>,
+    pub next: Option<Offset>,
 }
 
 /// Drops the records of aborted transactions in the same way as Kafka's consumers.
-pub(crate) fn committed(records: &[u8], mut aborted: Vec<AbortedTxn>) -> Committed {
+pub fn committed(records: &[u8], mut aborted: Vec<AbortedTxn>) -> Committed {
     let mut found = Committed::default();
     let mut producers = BTreeSet::new();
     for batch in batches(records).map(Result::unwrap) {

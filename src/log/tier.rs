@@ -15,6 +15,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_record::EndTxnMarker;
 
 use super::append::{Admission, Origin};
 use super::error::{Damage, StorageError};
@@ -29,8 +31,6 @@ use super::retention::newest;
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
 use super::verification::Guard;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::record::EndTxnMarker;
 
 /// The size and the age of a segment on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

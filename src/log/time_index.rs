@@ -12,22 +12,22 @@
 //!
 //! Crash: as for the offset index. Both are rebuilt together.
 
-use crate::common::ids::{Offset, Timestamp};
+use strandline_common::ids::{Offset, Timestamp};
 
 /// The size of an entry in bytes.
-pub(crate) const ENTRY_LEN: usize = 12;
+pub const ENTRY_LEN: usize = 12;
 
 /// An entry: the largest timestamp so far, and the last offset of the batch that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// The largest timestamp so far.
-    pub(crate) timestamp: Timestamp,
+    pub timestamp: Timestamp,
     /// The last offset of the batch that has it.
-    pub(crate) offset: Offset,
+    pub offset: Offset,
 }
 
 /// Returns the bytes of an entry.
-pub(crate) fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
+pub fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
     let mut bytes = [0; ENTRY_LEN];
     bytes[..8].copy_from_slice(&entry.timestamp.to_be_bytes());
     bytes[8..].copy_from_slice(&((entry.offset - base) as u32).to_be_bytes());
@@ -36,7 +36,7 @@ pub(crate) fn encode(base: Offset, entry: Entry) -> [u8; ENTRY_LEN] {
 
 /// A view of an index's bytes as entries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TimeIndex<'a> {
+pub struct TimeIndex<'a> {
     base: Offset,
     entries: &'a [[u8; ENTRY_LEN]],
     /// Whether the bytes end with a complete entry.
@@ -45,13 +45,13 @@ pub(crate) struct TimeIndex<'a> {
 
 impl<'a> TimeIndex<'a> {
     /// Creates a view of the complete entries in `bytes`. The segment begins at offset `base`.
-    pub(crate) fn new(base: Offset, bytes: &'a [u8]) -> TimeIndex<'a> {
+    pub fn new(base: Offset, bytes: &'a [u8]) -> TimeIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
         TimeIndex { base, entries, whole: rest.is_empty() }
     }
 
     /// Iterates over all entries in order.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
         self.entries.iter().map(|bytes| self.decode(bytes))
     }
 
@@ -62,7 +62,7 @@ impl<'a> TimeIndex<'a> {
 
     /// Returns the offset from which to search for the first record at or after `timestamp`. It is the offset of the
     /// last earlier entry, because all records up to the end of that batch are earlier too.
-    pub(crate) fn floor(&self, timestamp: Timestamp) -> Offset {
+    pub fn floor(&self, timestamp: Timestamp) -> Offset {
         let after = self.entries.partition_point(|entry| self.decode(entry).timestamp < timestamp);
         self.entries.get(after.wrapping_sub(1)).map_or(self.base, |entry| self.decode(entry).offset)
     }

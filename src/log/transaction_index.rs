@@ -14,12 +14,13 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use strandline_common::ids::{Offset, ProducerId};
+
 use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
 use super::fs::{Durability, OpenMode, read_file, remove_if_there, replace_file};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};
-use crate::common::ids::{Offset, ProducerId};
 
 const ENTRY_LEN: usize = 34;
 const VERSION: i16 = 0;

@@ -9,13 +9,14 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use strandline_common::ids::{Offset, Timestamp};
+
 use super::error::StorageError;
 use super::fs::{Durability, OpenMode, with_suffix};
 use super::log::{Active, Log};
 use super::producer_recovery::{find_producers, load_producers};
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
-use crate::common::ids::{Offset, Timestamp};
 
 impl Log {
     /// Truncates the log so that it ends at `offset`. Returns `false` if it already ended there or before. A batch that

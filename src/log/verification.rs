@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 
-use crate::common::ids::{ProducerEpoch, ProducerId, Timestamp};
+use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
 /// What proves that a transaction contains the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

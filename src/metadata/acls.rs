@@ -13,11 +13,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
+use strandline_common::ids::Uuid;
+use strandline_common::principal::Principal;
+use strandline_protocol::Str;
+use strandline_protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind, WILDCARD};
+
 use super::records::{AccessControlEntryRecord, MetadataRecord};
-use crate::common::ids::Uuid;
-use crate::common::principal::Principal;
-use crate::protocol::Str;
-use crate::protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind, WILDCARD};
 
 /// Returns the record that stores the entry.
 pub(super) fn record(acl: &Acl, id: Uuid) -> MetadataRecord {

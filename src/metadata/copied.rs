@@ -4,13 +4,14 @@
 
 use std::collections::HashSet;
 
+use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
+use strandline_config::tiered::Origin;
+use strandline_config::topic as key;
+use strandline_protocol::Str;
+
 use super::ResourceType;
 use super::image::{Image, ImageError};
 use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
-use crate::common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
-use crate::config::tiered::Origin;
-use crate::config::topic as key;
-use crate::protocol::Str;
 
 /// Returns the brokers with a replica of a partition.
 type ReplicasOf<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;

@@ -5,14 +5,15 @@
 //!    |------- valid -------|------- valid ----- - - -------|----------|       end of its lifetime
 //!                          a renewal moves the expiry, but never beyond the end of the lifetime
 //! ```
-//! The image has no HMACs: [`TokenKey`](crate::security::delegation::TokenKey) derives them from the ids.
+//! The image has no HMACs: [`TokenKey`](strandline_security::delegation::TokenKey) derives them from the ids.
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_protocol::Str;
+
 use super::records::DelegationTokenRecord;
-use crate::common::ids::Timestamp;
-use crate::common::principal::Principal;
-use crate::protocol::Str;
 
 /// A delegation token.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,6 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
+use strandline_security::sasl::scram::{Credential, Hash};
+
 use super::acls::Acls;
 use super::delegation_tokens::DelegationTokens;
 use super::quotas::Quotas;
@@ -15,8 +18,6 @@ use super::records::{
     BrokerEndpoint, BrokerRegistrationChangeRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord,
     PartitionRecord, RegisterBrokerRecord,
 };
-use crate::common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
-use crate::security::sasl::scram::{Credential, Hash};
 
 /// The type of a resource with configs, by Kafka's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

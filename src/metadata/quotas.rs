@@ -12,9 +12,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 
+use strandline_protocol::{ErrorCode, Str};
+
 use super::plan::{Plan, Refusal};
 use super::records::{ClientQuotaEntity, ClientQuotaRecord, MetadataRecord};
-use crate::protocol::{ErrorCode, Str};
 
 /// The type of users in an entity.
 pub const USER: &str = "user";

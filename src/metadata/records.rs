@@ -13,9 +13,8 @@
 //! Crash: records that belong together are one batch, which is written as a whole or not at all.
 
 use bytes::Bytes;
-
-use crate::common::ids::Uuid;
-use crate::protocol::{DecodeError, Decoder, EncodeError, Encoder, Message, Str, message};
+use strandline_common::ids::Uuid;
+use strandline_protocol::{DecodeError, Decoder, EncodeError, Encoder, Message, Str, message};
 
 /// The version of the frame around a record.
 const FRAME_VERSION: u32 = 1;

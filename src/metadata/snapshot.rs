@@ -1,5 +1,8 @@
 //! Converts the image to the smallest list of records that creates it. A snapshot contains these records.
 
+use strandline_common::ids::NodeId;
+use strandline_protocol::Str;
+
 use super::acls;
 use super::image::{BrokerImage, Image, PartitionImage, RECOVERING, TopicImage};
 use super::plan::credential_record;
@@ -7,8 +10,6 @@ use super::records::{
     BrokerEndpoint, BrokerFeature, ConfigRecord, FeatureLevelRecord, MetadataRecord, PartitionRecord,
     ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
 };
-use crate::common::ids::NodeId;
-use crate::protocol::Str;
 
 /// The feature with the format of the other records. It must be the first record.
 const METADATA_VERSION: &str = "metadata.version";

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::Uuid;
+use strandline_config::Values;
+use strandline_config::alter::Alteration;
+use strandline_protocol::{ErrorCode, Str};
 
 use super::image::{Configs, ImageError};
 use super::plan::{self, CreateTopic};
 use super::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord, RemoveTopicRecord, UnregisterBrokerRecord};
 use super::{Image, ResourceType};
-use crate::common::ids::Uuid;
-use crate::config::Values;
-use crate::config::alter::Alteration;
-use crate::protocol::{ErrorCode, Str};
 
 fn broker() -> Arc<Values> {
     Arc::new(Values::broker([("num.partitions", "3")]).unwrap().0)
@@ -168,7 +168,7 @@ fn a_stored_config_that_is_refused_does_not_hold_up_the_others() {
     let records = [stored("of.a.later.version", "1"), stored("cleanup.policy", "compact")];
     apply(&mut image, records.map(MetadataRecord::Config).to_vec());
     let (values, refused) = plan::topic_values(&image, &broker(), "t");
-    assert_eq!((values.get(crate::config::topic::CLEANUP_POLICY), refused.len()), (vec!["compact".to_owned()], 1));
+    assert_eq!((values.get(strandline_config::topic::CLEANUP_POLICY), refused.len()), (vec!["compact".to_owned()], 1));
 
     let topic = (ResourceType::Topic, "t");
     let set = |key: &str, value: &str| vec![(key.to_owned(), Alteration::Set(value.to_owned()))];
@@ -187,7 +187,7 @@ fn configs_of_a_broker_override_those_of_all_brokers() {
         apply(&mut image, records);
     }
     let (values, _) = plan::broker_values(&image, &broker(), 1);
-    assert_eq!(values.get(crate::config::broker::MESSAGE_MAX_BYTES), 3000);
+    assert_eq!(values.get(strandline_config::broker::MESSAGE_MAX_BYTES), 3000);
     let read_only = vec![("node.id".to_owned(), Alteration::Set("9".to_owned()))];
     assert!(plan::alter_configs(&image, &broker(), (ResourceType::Broker, "1"), read_only).is_err());
 }

@@ -17,7 +17,7 @@ pub fn is_internal(name: &str) -> bool {
 /// Checks `name` by Kafka's rules. The error is a full sentence.
 ///
 /// ```
-/// use strandline::metadata::topic_name::validate;
+/// use strandline_metadata::topic_name::validate;
 /// assert!(validate("flights.2013_v-1").is_ok());
 /// assert_eq!(
 ///     validate("a b").unwrap_err(),

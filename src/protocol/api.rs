@@ -22,8 +22,8 @@
 use std::fmt;
 
 use super::acl::Operation;
-use super::message::is_given;
 use super::primitives::Versions;
+use crate::is_given;
 
 /// One row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +83,7 @@ const OWN: i16 = 10_000;
 const CLUSTER_ACTION: &[Need] = &[Need { operation: Operation::ClusterAction, on: NeedOn::Cluster, or: None }];
 
 /// Calls the macro `$then` with the table.
+#[macro_export]
 macro_rules! each_api {
     ($then:ident) => {
         $then! {
@@ -178,8 +179,6 @@ macro_rules! each_api {
         }
     };
 }
-
-pub(crate) use each_api;
 
 macro_rules! apis {
     ($(

@@ -1,4 +1,4 @@
-//! Builds messages from tables: the macro [`message!`](crate::protocol::message) and the traits [`Message`] and
+//! Builds messages from tables: the macro [`message!`](crate::message) and the traits [`Message`] and
 //! [`Request`].
 //!
 //! A message is declared once, as a table with one line per field. The struct, its defaults, and the code that reads,
@@ -153,7 +153,8 @@ pub trait Request: Message {
     type Response: Message;
 }
 
-/// Declares messages as tables; see [the module](crate::protocol::message).
+/// Declares messages as tables; see [the module](crate::message).
+#[macro_export]
 macro_rules! message {
     ($(
         $(#[$doc:meta])+
@@ -179,7 +180,7 @@ macro_rules! message {
             $(
                 $(#[$field_doc])*
                 #[doc = concat!(
-                    "\n\n", $crate::protocol::message::carried_text!($($($carried)+)?)
+                    "\n\n", $crate::carried_text!($($($carried)+)?)
                     $(
                         $(, "; null in ", stringify!($($null)+))?
                         $(, "; tag ", $tag)?
@@ -194,18 +195,18 @@ macro_rules! message {
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $crate::protocol::message::default_of!($type $(, $default)?),)* }
+                Self { $($field: $crate::default_of!($type $(, $default)?),)* }
             }
         }
 
         #[allow(unused_imports, unused_variables, unused_mut)]
-        impl $crate::protocol::primitives::Wire for $name {
+        impl $crate::primitives::Wire for $name {
             const MIN_LEN: usize = {
                 let sum = 0 $(
-                    + if $crate::protocol::message::versions!($($($carried)+)?).min == 0
-                        && $crate::protocol::message::versions!($($($carried)+)?).max == i16::MAX
+                    + if $crate::versions!($($($carried)+)?).min == 0
+                        && $crate::versions!($($($carried)+)?).max == i16::MAX
                     {
-                        <$type as $crate::protocol::primitives::Wire>::MIN_LEN
+                        <$type as $crate::primitives::Wire>::MIN_LEN
                     } else {
                         0
                     }
@@ -214,11 +215,11 @@ macro_rules! message {
             };
 
             fn read(
-                decoder: &mut $crate::protocol::primitives::Decoder,
-                version: $crate::protocol::primitives::Version,
-            ) -> Result<Self, $crate::protocol::primitives::DecodeError> {
-                use $crate::protocol::message::{default_of, if_tagged, is_given, place, versions};
-                use $crate::protocol::primitives::Wire;
+                decoder: &mut $crate::primitives::Decoder,
+                version: $crate::primitives::Version,
+            ) -> Result<Self, $crate::primitives::DecodeError> {
+                use $crate::{default_of, if_tagged, is_given, place, versions};
+                use $crate::primitives::Wire;
                 $(
                     let mut $field: $type = if !is_given!($($($tag)?)?)
                         && const { versions!($($($carried)+)?) }.contains(version.number)
@@ -249,11 +250,11 @@ macro_rules! message {
 
             fn write(
                 &self,
-                encoder: &mut $crate::protocol::primitives::Encoder,
-                version: $crate::protocol::primitives::Version,
-            ) -> Result<(), $crate::protocol::primitives::EncodeError> {
-                use $crate::protocol::message::{default_of, if_tagged, is_given, place, versions};
-                use $crate::protocol::primitives::{EncodeProblem, Tags, Wire};
+                encoder: &mut $crate::primitives::Encoder,
+                version: $crate::primitives::Version,
+            ) -> Result<(), $crate::primitives::EncodeError> {
+                use $crate::{default_of, if_tagged, is_given, place, versions};
+                use $crate::primitives::{EncodeProblem, Tags, Wire};
                 $(
                     if !const { versions!($($($carried)+)?) }.contains(version.number) {
                         if !is_given!($($(ignorable $($ignorable)?)?)?)
@@ -282,16 +283,16 @@ macro_rules! message {
                 Ok(())
             }
 
-            fn value(&mut self) -> $crate::protocol::fields::Value<'_> {
-                $crate::protocol::fields::Value::Struct(self)
+            fn value(&mut self) -> $crate::fields::Value<'_> {
+                $crate::fields::Value::Struct(self)
             }
 
-            fn sample<E: $crate::protocol::primitives::Entropy>(
+            fn sample<E: $crate::primitives::Entropy>(
                 entropy: &mut E,
-                version: $crate::protocol::primitives::Version,
+                version: $crate::primitives::Version,
             ) -> Self {
-                use $crate::protocol::message::{default_of, versions};
-                use $crate::protocol::primitives::Wire;
+                use $crate::{default_of, versions};
+                use $crate::primitives::Wire;
                 Self {
                     $(
                         $field: if const { versions!($($($carried)+)?) }.contains(version.number) {
@@ -305,101 +306,107 @@ macro_rules! message {
             }
         }
 
-        impl $crate::protocol::primitives::Nullable for $name {}
+        impl $crate::primitives::Nullable for $name {}
 
         #[allow(unused_imports, unused_variables)]
-        impl $crate::protocol::fields::Fields for $name {
+        impl $crate::fields::Fields for $name {
             fn each_field<'a>(
                 &'a mut self,
                 version: i16,
-                visit: &mut dyn FnMut($crate::protocol::fields::Field<'a>),
+                visit: &mut dyn FnMut($crate::fields::Field<'a>),
             ) {
-                use $crate::protocol::message::versions;
+                use $crate::versions;
                 $(
                     if const { versions!($($($carried)+)?) }.contains(version) {
-                        visit($crate::protocol::fields::Field {
+                        visit($crate::fields::Field {
                             name: stringify!($field),
                             nullable: const { versions!($($($($null)+)?)?) }.contains(version),
-                            value: $crate::protocol::primitives::Wire::value(&mut self.$field),
+                            value: $crate::primitives::Wire::value(&mut self.$field),
                         });
                     }
                 )*
             }
         }
 
-        $($crate::protocol::message::message_kind! { $name: $($kind)+ })?
+        $($crate::message_kind! { $name: $($kind)+ })?
     )+};
 }
 
 /// Implements the traits for the kind of message in the brackets after its name.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! message_kind {
     ($name:ident: request of $api:ident, answered by $response:ident) => {
-        $crate::protocol::message::message_kind! { $name: response of $api }
+        $crate::message_kind! { $name: response of $api }
 
         /// The request of the API of this file.
         pub type ApiRequest = $name;
 
-        impl $crate::protocol::message::Request for $name {
-            const KEY: $crate::protocol::api::ApiKey = $crate::protocol::api::ApiKey::$api;
+        impl $crate::message::Request for $name {
+            const KEY: $crate::api::ApiKey = $crate::api::ApiKey::$api;
             type Response = $response;
         }
     };
     ($name:ident: response of $api:ident) => {
-        impl $crate::protocol::message::Message for $name {
+        impl $crate::message::Message for $name {
             const NAME: &'static str = stringify!($name);
-            const VERSIONS: $crate::protocol::primitives::Versions =
-                $crate::protocol::api::ApiKey::$api.spec().served;
-            const FLEXIBLE: $crate::protocol::primitives::Versions =
-                $crate::protocol::api::ApiKey::$api.spec().flexible;
-            const PLACE: &'static $crate::protocol::primitives::Place =
-                $crate::protocol::message::place!($name, start);
+            const VERSIONS: $crate::primitives::Versions =
+                $crate::api::ApiKey::$api.spec().served;
+            const FLEXIBLE: $crate::primitives::Versions =
+                $crate::api::ApiKey::$api.spec().flexible;
+            const PLACE: &'static $crate::primitives::Place =
+                $crate::place!($name, start);
         }
     };
     ($name:ident: versions $only:literal $(, flexible $($flexible:tt)+)?) => {
-        $crate::protocol::message::message_kind! { $name: [$only] [$($($flexible)+)?] }
+        $crate::message_kind! { $name: [$only] [$($($flexible)+)?] }
     };
     ($name:ident: versions $min:literal + $(, flexible $($flexible:tt)+)?) => {
-        $crate::protocol::message::message_kind! { $name: [$min +] [$($($flexible)+)?] }
+        $crate::message_kind! { $name: [$min +] [$($($flexible)+)?] }
     };
     ($name:ident: versions $min:literal - $max:literal $(, flexible $($flexible:tt)+)?) => {
-        $crate::protocol::message::message_kind! { $name: [$min - $max] [$($($flexible)+)?] }
+        $crate::message_kind! { $name: [$min - $max] [$($($flexible)+)?] }
     };
     ($name:ident: [$($versions:tt)+] []) => {
-        $crate::protocol::message::message_kind! { $name: [$($versions)+] [none] }
+        $crate::message_kind! { $name: [$($versions)+] [none] }
     };
     ($name:ident: [$($versions:tt)+] [$($flexible:tt)+]) => {
-        impl $crate::protocol::message::Message for $name {
+        impl $crate::message::Message for $name {
             const NAME: &'static str = stringify!($name);
-            const VERSIONS: $crate::protocol::primitives::Versions =
-                $crate::protocol::message::versions!($($versions)+);
-            const FLEXIBLE: $crate::protocol::primitives::Versions =
-                $crate::protocol::message::versions!($($flexible)+);
-            const PLACE: &'static $crate::protocol::primitives::Place =
-                $crate::protocol::message::place!($name, start);
+            const VERSIONS: $crate::primitives::Versions =
+                $crate::versions!($($versions)+);
+            const FLEXIBLE: $crate::primitives::Versions =
+                $crate::versions!($($flexible)+);
+            const PLACE: &'static $crate::primitives::Place =
+                $crate::place!($name, start);
         }
     };
 }
 
 /// `3-13`, `9+`, `7`, `none`, or nothing for every version.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! versions {
     () => {
-        $crate::protocol::primitives::Versions::ALL
+        $crate::primitives::Versions::ALL
     };
     (none) => {
-        $crate::protocol::primitives::Versions::NONE
+        $crate::primitives::Versions::NONE
     };
     ($only:literal) => {
-        $crate::protocol::primitives::Versions::new($only, $only)
+        $crate::primitives::Versions::new($only, $only)
     };
     ($min:literal +) => {
-        $crate::protocol::primitives::Versions::new($min, i16::MAX)
+        $crate::primitives::Versions::new($min, i16::MAX)
     };
     ($min:literal - $max:literal) => {
-        $crate::protocol::primitives::Versions::new($min, $max)
+        $crate::primitives::Versions::new($min, $max)
     };
 }
 
 /// The versions as text for the documentation.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! carried_text {
     () => {
         "In each version"
@@ -410,6 +417,8 @@ macro_rules! carried_text {
 }
 
 /// The default in the table, or that of the type.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! default_of {
     ($type:ty) => {
         <$type as Default>::default()
@@ -420,6 +429,8 @@ macro_rules! default_of {
 }
 
 /// Whether there are any tokens.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! is_given {
     () => {
         false
@@ -430,6 +441,8 @@ macro_rules! is_given {
 }
 
 /// Expands to nothing for a field without a tag, and otherwise to the block with the tag as `TAG`.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! if_tagged {
     (() $block:block) => {};
     (($tag:literal) $block:block) => {{
@@ -439,13 +452,13 @@ macro_rules! if_tagged {
 }
 
 /// The name of a field, for errors.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! place {
     ($message:ident, $field:ident) => {
-        &$crate::protocol::primitives::Place { message: stringify!($message), field: stringify!($field) }
+        &$crate::primitives::Place { message: stringify!($message), field: stringify!($field) }
     };
 }
-
-pub(crate) use {carried_text, default_of, if_tagged, is_given, message, message_kind, place, versions};
 
 #[cfg(test)]
 mod tests;

@@ -7,13 +7,14 @@
 //! The other functions refuse one topic of a request that names several: [`split`] takes the topic out of the request,
 //! [`merge`] puts the two responses together, and [`refuse_topics`] sets the error in a response.
 
+use strandline_common::ids::Uuid;
+
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::fields::{Field, Fields, List, Value};
 use super::message::{AnyMessage, Request};
 use super::messages::{new_request, new_response};
 use super::primitives::Str;
-use crate::common::ids::Uuid;
 
 /// A topic by its name and id, because messages use either.
 #[derive(Debug, Clone)]
@@ -440,7 +441,7 @@ mod tests {
     use std::any::Any;
 
     use super::*;
-    use crate::protocol::messages::{
+    use crate::messages::{
         alter_replica_log_dirs::*, create_topics::*, delete_topics::*, describe_groups::*, fetch::*, metadata::*,
         offset_fetch::*,
     };

@@ -11,13 +11,13 @@ use tempfile::TempDir;
 
 use strandline::arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline::arrow::source::SharedSource;
+use strandline::arrow::store::StoreSource;
 use strandline::arrow::{Form, LogSource, Scan, ScanOptions, Source as _, ValueSchemas};
 use strandline::common::ids::Offset;
 use strandline::log::fs::RealFs;
 use strandline::log::{ReadOnlyDir, StorageError};
 use strandline::protocol::ErrorCode;
 use strandline::snapshot::{is_archive, unpack};
-use strandline::tiered::scan::StoreSource;
 use strandline::tiered::topics::{StoredTopics, is_store};
 
 use super::runtime::{self, Home};

@@ -18,6 +18,7 @@ use pyo3::types::{PyBool, PyCapsule, PyDict, PyInt, PyList, PyString};
 
 use strandline::arrow::scan::{BATCH_ROWS, INFERRED_FROM, Position};
 use strandline::arrow::schema::{Inferred, OnError};
+use strandline::arrow::store::StoreSource;
 use strandline::arrow::{
     Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanError, ScanOptions, Shape, ValueSchemas,
     source::SharedSource,
@@ -25,7 +26,6 @@ use strandline::arrow::{
 use strandline::common::clock::SystemClock;
 use strandline::common::ids::{Offset, Timestamp};
 use strandline::protocol::ErrorCode;
-use strandline::tiered::scan::StoreSource;
 
 use super::batches::{NativeBatches, Warning};
 use super::runtime::{self, Home};

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 
+use strandline::arrow::store::StoreSource;
+use strandline::arrow::store::joined::JoinedSource;
 use strandline::arrow::{FetchSource, ScanError, Source as _, source::SharedSource};
 use strandline::cluster::LocalCluster;
 use strandline::protocol::ErrorCode;
 use strandline::store::{Options, Store, StoreError};
 use strandline::tiered::Files;
-use strandline::tiered::joined::JoinedSource;
-use strandline::tiered::scan::StoreSource;
 use strandline::tiered::topics::{StoredTopics, TopicsError};
 
 use super::source::{self, Source};

@@ -22,8 +22,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-
-use crate::common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::compression::{Codec, Compression};
 use super::error::BatchError;
@@ -457,7 +456,7 @@ pub(super) fn seal(batch: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions};
+    use crate::{BatchBuilder, BatchOptions};
 
     fn batch(values: &[&str]) -> Bytes {
         let mut builder = BatchBuilder::new(BatchOptions::default());

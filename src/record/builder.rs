@@ -4,8 +4,7 @@
 //! compressed batch is compressed once, when it is built, into a second buffer.
 
 use bytes::Bytes;
-
-use crate::common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::batch::{
     ATTRIBUTES_AT, BASE_SEQUENCE_AT, BASE_TIMESTAMP_AT, CONTROL_BIT, COUNT_AT, HEADER_LEN, LAST_DELTA_AT,

@@ -7,8 +7,7 @@
 //! A control batch has one record. Only transaction markers are built here. The other types are only recognised.
 
 use bytes::Bytes;
-
-use crate::common::ids::{ProducerEpoch, ProducerId, Timestamp};
+use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp};
 
 use super::batch::Batch;
 use super::builder::{BatchBuilder, BatchOptions, ProducerState};

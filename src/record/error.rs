@@ -1,6 +1,6 @@
 //! The errors of record batches.
 
-use crate::common::ids::Offset;
+use strandline_common::ids::Offset;
 
 use super::compression::{Codec, CompressionError};
 

@@ -5,8 +5,7 @@
 //! timestamp, and the timestamp deltas are relative to it.
 
 use bytes::Bytes;
-
-use crate::common::ids::Timestamp;
+use strandline_common::ids::Timestamp;
 
 use super::batch::{
     ATTRIBUTES_AT, BASE_TIMESTAMP_AT, Batch, CODEC_BITS, COUNT_AT, DELETE_HORIZON_BIT, HEADER_LEN, LENGTH_AT,

@@ -15,8 +15,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use parking_lot::Mutex;
-
-use crate::common::ids::{Offset, Timestamp};
+use strandline_common::ids::{Offset, Timestamp};
 
 use super::batch::{Batch, TimestampType};
 use super::compression::{CompressionError, decompress};

@@ -249,8 +249,9 @@ proptest! {
         sums in any::<bool>(),
         sized in any::<bool>(),
     ) {
-        use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
         use std::io::Write;
+
+        use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
         let data = data.repeat(50);
         let frame = FrameInfo::new()
             .block_size(BlockSize::Max64KB)

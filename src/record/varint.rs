@@ -102,8 +102,9 @@ fn unsigned_len(raw: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn the_largest_varints_have_the_documented_length() {

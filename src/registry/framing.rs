@@ -13,9 +13,9 @@
 
 use std::fmt;
 
-use crate::registry::SchemaType;
-use crate::registry::definition::guid;
-use crate::registry::protobuf::wire::{Reader, Value, put_varint, unzigzag, zigzag};
+use crate::SchemaType;
+use crate::definition::guid;
+use crate::protobuf::wire::{Reader, Value, put_varint, unzigzag, zigzag};
 
 /// The header that may have the id of a value's schema.
 pub const VALUE_HEADER: &[u8] = b"__value_schema_id";

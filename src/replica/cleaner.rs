@@ -1,6 +1,6 @@
 //! The log cleaner: compacts the logs that are due one after another, the dirtiest first.
 //!
-//! The log decides what is due ([`Log::compaction`](crate::log::Log::compaction)). It is only locked for that decision,
+//! The log decides what is due ([`Log::compaction`](strandline_log::Log::compaction)). It is only locked for that decision,
 //! and while a group of segments is put in place. In between, its segments are read and rewritten without the lock.
 //! After each log, `cleaner-offset-checkpoint` is written, so that a restart knows what is compacted.
 //!
@@ -14,10 +14,10 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_log::{Compaction, CompactionReport, StorageError, checkpoint};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
-use crate::common::ids::{Offset, TopicPartition, Uuid};
-use crate::log::{Compaction, CompactionReport, StorageError, checkpoint};
 
 /// The logs that the cleaner skips.
 #[derive(Debug, Default)]

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use strandline_common::ids::{LeaderEpoch, TopicPartition, Uuid};
+use strandline_log::LogCut;
 
 use super::partition::{Inner, Role};
 use super::{Partition, ReplicaManager};
-use crate::common::ids::{LeaderEpoch, TopicPartition, Uuid};
-use crate::log::LogCut;
 
 /// How long to wait for a log that is in use, while others are locked.
 const PATIENCE: Duration = Duration::from_millis(1);

@@ -1,8 +1,8 @@
 //! The errors of a partition.
 
-use crate::common::ids::{LeaderEpoch, NodeId, Offset};
-use crate::log::{AppendError, ReadError, StorageError};
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_log::{AppendError, ReadError, StorageError};
+use strandline_protocol::ErrorCode;
 
 /// The leader of a partition, as far as this broker knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,6 +19,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use strandline_common::shutdown::Shutdown;
+use strandline_log::LogStart;
+use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, PartitionData};
+use strandline_protocol::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
+use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::Notify;
 
 use super::Partition;
@@ -28,15 +37,6 @@ use super::lost::LostLeaders;
 use super::pauses::Pauses;
 use super::session::{FetchLimits, FetchPlan, Key};
 use super::throttle::Throttles;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
-use crate::common::shutdown::Shutdown;
-use crate::log::LogStart;
-use crate::protocol::messages::fetch::{FetchRequest, FetchResponse, PartitionData};
-use crate::protocol::messages::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
-};
-use crate::protocol::{ErrorCode, Str};
 
 /// A pending response.
 pub type Asking<'a, T> = Pin<Box<dyn Future<Output = Result<T, LinkError>> + Send + 'a>>;

@@ -7,17 +7,17 @@
 //!
 //! Each operation has the leader epoch and the log end offset that it applies to, so that a late response does nothing.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-
-use std::sync::atomic::Ordering;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_common::metrics::traffic::Flow;
+use strandline_log::{AppendError, Log, LogStart};
+use strandline_record::batches;
 
 use super::error::FollowError;
 use super::partition::{Inner, Partition, Role};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::common::metrics::traffic::Flow;
-use crate::log::{AppendError, Log, LogStart};
-use crate::record::batches;
 
 /// A follower's fetch position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,8 +25,8 @@
 
 use std::time::Duration;
 
-use crate::common::ids::{LeaderEpoch, NodeId, Offset};
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_protocol::ErrorCode;
 
 /// How long to wait after a request was rejected or could not be sent.
 const REST: Duration = Duration::from_secs(1);

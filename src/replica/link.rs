@@ -4,13 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::NodeId;
+use strandline_connection::Doors;
+use strandline_connection::{Connection, ConnectionOptions};
+use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
+use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+use strandline_protocol::{ApiKey, Request, Str};
+
 use super::fetcher::{Asking, LeaderLink, Leaders, LinkError};
-use crate::client::Doors;
-use crate::client::connection::{Connection, ConnectionOptions};
-use crate::common::ids::NodeId;
-use crate::protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
-use crate::protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
-use crate::protocol::{ApiKey, Request, Str};
 
 /// The first version of Fetch that names topics by their ids, as a follower does.
 const BY_ID: i16 = 13;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use strandline_common::ids::TopicPartition;
+use strandline_log::checkpoint::Offsets;
+use strandline_metadata::plan::{Leaderless, LogEnd};
+
 use super::manager::ReplicaManager;
-use crate::common::ids::TopicPartition;
-use crate::log::checkpoint::Offsets;
-use crate::metadata::plan::{Leaderless, LogEnd};
 
 /// Returns whether a log dir may be new, or lacks the folder of one that had records.
 pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks: &Offsets, was_clean: bool) -> bool {

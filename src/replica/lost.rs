@@ -9,8 +9,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 /// How long an unreachable leader counts as gone. The controller needs less time if it is available.
 const MOMENT: Duration = Duration::from_secs(2);

@@ -17,6 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::metrics::Metrics;
+use strandline_log::checkpoint::{self, Offsets};
+use strandline_log::{Log, LogConfig, LogDir, LogStart, StorageError};
+use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::Partition;
 use super::cleaner::Cleaner;
@@ -25,12 +31,6 @@ use super::log_ends;
 use super::shared_state::{Cutting, SharedState};
 use super::throttle::Throttled;
 use super::trash::Trash;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::common::metrics::Metrics;
-use crate::log::checkpoint::{self, Offsets};
-use crate::log::{Log, LogConfig, LogDir, LogStart, StorageError};
-use crate::metadata::topic_name::METADATA_TOPIC;
 
 /// A partition's state in the metadata image, with everything that is needed to open its log.
 #[derive(Debug, Clone)]
@@ -514,11 +514,12 @@ fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), StorageErro
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::clock::ManualClock;
+    use strandline_log::Handles;
+    use strandline_log::fs::memory::{Fault, MemoryFs};
+    use strandline_record::{BatchBuilder, BatchOptions};
+
     use super::*;
-    use crate::common::clock::ManualClock;
-    use crate::log::Handles;
-    use crate::log::fs::memory::{Fault, MemoryFs};
-    use crate::record::{BatchBuilder, BatchOptions};
 
     fn start(fs: &Arc<MemoryFs>) -> ReplicaManager {
         let dir = LogDir::open(Handles::new(fs.clone(), 8), Path::new("/data"), "test").unwrap();

@@ -19,6 +19,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use strandline_common::metrics::traffic::{Flow, Traffic};
+use strandline_log::producer_state::ProducerEntry;
+use strandline_log::{
+    Admission, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError,
+    TimestampOffset,
+};
+use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;
 use super::error::{LeaderHint, WriteError};
@@ -26,14 +34,6 @@ use super::isr::{Effects, IsrProposal, IsrState, Leadership, LedPartition};
 use super::shared_state::{IsrRequest, SharedState};
 use super::throttle::Throttled;
 use super::waiters::{Waiter, Waiters, Watches};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use crate::common::metrics::traffic::{Flow, Traffic};
-use crate::log::producer_state::ProducerEntry;
-use crate::log::{
-    Admission, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError,
-    TimestampOffset,
-};
-use crate::protocol::ErrorCode;
 
 /// The rules for producers without transactions.
 const PLAIN: Admission = Admission { origin: Origin::Client, guard: Guard::Open, transaction_version: 0 };

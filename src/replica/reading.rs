@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_log::{AbortedTxn, Log, ReadError};
 
 use super::error::FetchError;
 use super::isr::FollowerFetch;
 use super::partition::{Partition, Role};
 use super::waiters::{Waiter, Watch};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset};
-use crate::log::{AbortedTxn, Log, ReadError};
 
 /// The parameters of a fetch for one partition.
 #[derive(Debug, Clone, Copy)]

@@ -5,6 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::quota::Windows;
+use strandline_common::shutdown::Shutdown;
+use strandline_connection::Doors;
+use strandline_log::StorageError;
+use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
 
 use super::fetcher::{FetcherRules, OldRecords};
@@ -13,12 +19,6 @@ use super::session::FetchLimits;
 use super::shared_state::{Eligibility, IsrRequest};
 use super::throttle::ThrottleRates;
 use super::{IsrState, PartitionSpec, ReplicaManager};
-use crate::client::Doors;
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::common::quota::Windows;
-use crate::common::shutdown::Shutdown;
-use crate::log::StorageError;
-use crate::protocol::ErrorCode;
 
 /// The options for following.
 #[derive(Clone)]

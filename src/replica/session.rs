@@ -22,11 +22,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_config::{Values, broker as key};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
+
 use super::following::Position;
-use crate::common::ids::{NodeId, Offset, Uuid};
-use crate::config::{Values, broker as key};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 
 /// The topic id and partition index, as in a fetch request.
 pub(super) type Key = (Uuid, i32);

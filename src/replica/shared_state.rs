@@ -8,15 +8,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
+use strandline_common::metrics::Metrics;
+use strandline_log::StorageError;
 use tokio::sync::mpsc;
 
 use super::error::FollowError;
 use super::following::Position;
 use super::throttle::Throttles;
-use crate::common::clock::SharedClock;
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
-use crate::common::metrics::Metrics;
-use crate::log::StorageError;
 
 /// Returns whether a broker may join an ISR, by its id and the broker epoch that it sent (-1 for any).
 pub type Eligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;

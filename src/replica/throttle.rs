@@ -12,8 +12,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::common::quota::{Quota, Windows};
+use strandline_common::quota::{Quota, Windows};
 
 /// The roles in which this broker throttles a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

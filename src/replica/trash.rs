@@ -3,11 +3,10 @@
 use std::fmt;
 
 use parking_lot::Mutex;
-
-use crate::common::ids::Timestamp;
-use crate::log::StorageError;
-use crate::log::dir::DeletedLog;
-use crate::log::retention::RemovedSegments;
+use strandline_common::ids::Timestamp;
+use strandline_log::StorageError;
+use strandline_log::dir::DeletedLog;
+use strandline_log::retention::RemovedSegments;
 
 /// Removed data whose files can be unlinked.
 pub(super) trait Removed: fmt::Debug + Send {

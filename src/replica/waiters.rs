@@ -13,9 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use strandline_common::ids::Offset;
 use tokio::sync::Notify;
-
-use crate::common::ids::Offset;
 
 /// A waiting request, possibly for many partitions.
 #[derive(Debug, Default)]

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use strandline_common::ids::Timestamp;
 
 use super::Secret;
 use super::listener::Logins;
 use super::sasl::{Mechanism, oauthbearer, scram};
 use super::session::{Credentials, Progress, Session};
-use crate::common::ids::Timestamp;
 
 /// Returns the user of an `Authorization` header. `wall` is the time by which tokens expire.
 ///
@@ -90,10 +90,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::security::delegation::Delegated;
-    use crate::security::jaas;
-    use crate::security::sasl::scram::{Credential, Hash};
-    use crate::security::sasl::server::Passwords;
+    use crate::delegation::Delegated;
+    use crate::jaas;
+    use crate::sasl::scram::{Credential, Hash};
+    use crate::sasl::server::Passwords;
 
     struct NoUsers;
 

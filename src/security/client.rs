@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use strandline_common::clock::SharedClock;
+use strandline_common::transport::SharedTransport;
+use strandline_config::listener::SecurityProtocol;
+use strandline_config::security::{self as key, SecurityKeys};
 
 use super::http::Url;
 use super::jaas::{self, LoginModule};
@@ -12,10 +16,6 @@ use super::sasl::{Exchange, Mechanism, oauthbearer, plain, scram};
 use super::tls::{TlsClient, TlsSettings};
 use super::token::{Endpoint, TokenError, TokenSource, Tokens, Unsigned};
 use super::{Secret, SetupError};
-use crate::common::clock::SharedClock;
-use crate::common::transport::SharedTransport;
-use crate::config::listener::SecurityProtocol;
-use crate::config::security::{self as key, SecurityKeys};
 
 /// How the connections of a client are protected. The default is not at all.
 #[derive(Debug, Clone, Default)]

@@ -12,11 +12,11 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::hmac;
+use strandline_common::ids::Timestamp;
 
 use super::Secret;
 use super::sasl::scram::{Credential, Hash};
 use super::sasl::server;
-use crate::common::ids::Timestamp;
 
 /// The key that signs the ids of tokens.
 #[derive(Clone)]

@@ -11,10 +11,10 @@ use hyper::client::conn::http1;
 use hyper::header::PROXY_AUTHORIZATION;
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::TokioIo;
+use strandline_common::transport::{BoxStream, SharedTransport, Stream};
 
 use super::tls::TlsClient;
 use super::{Secret, problem};
-use crate::common::transport::{BoxStream, SharedTransport, Stream};
 
 /// The largest response of a token endpoint.
 const LARGEST: usize = 1 << 20;

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
+use strandline_common::transport::SharedTransport;
+use strandline_config::security::{self as key, SecurityKeys};
 use tokio::sync::Notify;
 
 use super::http::{self, Url};
 use super::jwt::{self, Expected, Key, Refused};
 use super::tls::{TlsClient, TlsSettings};
 use super::{SetupError, files};
-use crate::common::clock::SharedClock;
-use crate::common::ids::Timestamp;
-use crate::common::transport::SharedTransport;
-use crate::config::security::{self as key, SecurityKeys};
 
 /// The least time between two early readings.
 const EARLY: Duration = Duration::from_secs(60);

@@ -8,9 +8,9 @@ use ring::signature::{
     RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde_json::Value;
+use strandline_common::ids::Timestamp;
 
 use super::token::claims;
-use crate::common::ids::Timestamp;
 
 /// A public key of the issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]

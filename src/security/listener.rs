@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::transport::BoxStream;
+use strandline_config::Values;
+use strandline_config::listener::ListenerSpec;
+use strandline_config::security::{self as key, SecurityKeys};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
@@ -22,10 +26,6 @@ use super::sasl::server::Passwords;
 use super::store;
 use super::tls::{TlsSettings, system};
 use super::trust::ClientTrust;
-use crate::common::transport::BoxStream;
-use crate::config::Values;
-use crate::config::listener::ListenerSpec;
-use crate::config::security::{self as key, SecurityKeys};
 
 /// How often the files of certificates are looked at, at most.
 const LOOK: Duration = Duration::from_secs(1);

@@ -5,16 +5,17 @@
 
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_config::listener::{self, ListenerSpec, Role, SecurityProtocol};
+use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::{Values, broker, rules};
+
 use super::client::Login;
 use super::jaas::{self, LoginModule};
 use super::sasl::Mechanism;
 use super::tls::{TlsClient, TlsSettings};
 use super::{Security, SetupError};
-use crate::common::ids::Timestamp;
-use crate::common::principal::Principal;
-use crate::config::listener::{self, ListenerSpec, Role, SecurityProtocol};
-use crate::config::security::{self as key, SecurityKeys};
-use crate::config::{Values, broker, rules};
 
 /// Returns the protection of connections to controllers, and of those to other brokers. [`check`] reports certificates and
 /// keys for other brokers that cannot be read.

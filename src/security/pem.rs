@@ -16,8 +16,7 @@ use std::borrow::Cow;
 
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
-
-use crate::config::properties;
+use strandline_config::properties;
 
 /// The start of each block.
 const BEGIN: &str = "-----BEGIN ";

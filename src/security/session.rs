@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::Timestamp;
 
 use super::delegation::Delegated;
 use super::listener::Logins;
 use super::sasl::Mechanism;
 use super::sasl::scram::{Credential, Hash};
 use super::sasl::server::{Accounts, Answer, Exchange};
-use crate::common::ids::Timestamp;
 
 /// The time before which a client may not log in again.
 const SOONEST: Duration = Duration::from_secs(1);
@@ -220,9 +220,9 @@ impl Accounts for Known<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::Secret;
-    use crate::security::sasl::server::Passwords;
-    use crate::security::sasl::{scram, server};
+    use crate::Secret;
+    use crate::sasl::server::Passwords;
+    use crate::sasl::{scram, server};
 
     struct NoUsers;
 
@@ -258,7 +258,7 @@ mod tests {
     }
 
     fn session_by(mechanism: Mechanism, max_session: Option<Duration>) -> Session {
-        let module = crate::security::jaas::parse("P required user_app=\"secret\" user_other=\"secret\";").unwrap();
+        let module = crate::jaas::parse("P required user_app=\"secret\" user_other=\"secret\";").unwrap();
         Session::new(Arc::new(Logins {
             mechanisms: vec![mechanism],
             passwords: Passwords::of(&module),

@@ -4,6 +4,9 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use strandline_common::ids::Timestamp;
+use strandline_common::transport::BoxStream;
+use strandline_config::security::{self as key, SecurityKeys};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -17,9 +20,6 @@ use super::renewed::Renewed;
 use super::store::{self, Source};
 use super::trust::Trust;
 use super::{Secret, SetupError};
-use crate::common::ids::Timestamp;
-use crate::common::transport::BoxStream;
-use crate::config::security::{self as key, SecurityKeys};
 
 /// Cipher suites by Java's name, which is also rustls's, and by OpenSSL's.
 const SUITES: [(&str, &str); 9] = [

@@ -8,13 +8,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
+use strandline_common::transport::SharedTransport;
 
 use super::Secret;
 use super::http::{self, Url, form_encoded};
 use super::tls::TlsClient;
-use crate::common::clock::SharedClock;
-use crate::common::ids::Timestamp;
-use crate::common::transport::SharedTransport;
 
 /// The part of its lifetime after which a token is replaced (`sasl.login.refresh.window.factor`).
 const RENEW: f64 = 0.8;
@@ -153,7 +153,7 @@ impl TokenSource for Endpoint {
 }
 
 /// Reads the answer of a token endpoint.
-pub(crate) fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result<Token, TokenError> {
+pub fn token_of(host: &str, response: &http::Response, now: Timestamp) -> Result<Token, TokenError> {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !matches!(response.status, 200 | 201) {
         let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
@@ -200,9 +200,10 @@ impl TokenSource for Unsigned {
 mod tests {
     use std::sync::atomic::{AtomicI64, Ordering};
 
+    use strandline_common::clock::ManualClock;
+    use strandline_common::transport::Tcp;
+
     use super::*;
-    use crate::common::clock::ManualClock;
-    use crate::common::transport::Tcp;
 
     /// Returns the tokens `1`, `2`, ..., which live for 100 s; then fails.
     #[derive(Debug, Default)]

@@ -342,7 +342,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::security::{pem, problem};
+    use crate::{pem, problem};
 
     /// An authority; a certificate of version 1 and one that may sign others, both signed by it for localhost; one that the
     /// second signed; one that the authority signed with SHA-1; an authority with a short key, and what it signed.

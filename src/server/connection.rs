@@ -20,18 +20,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use strandline_broker::{Broker, Connection, Identity, Listener, Reply, ReplyFuture};
+use strandline_common::clock::SharedClock;
+use strandline_common::shutdown::Shutdown;
+use strandline_common::transport::BoxStream;
+use strandline_protocol::{ApiKey, Frame, Str};
+use strandline_security::listener::{ListenerSecurity, TlsServer};
+use strandline_security::problem;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
 use super::frame::{FrameError, FrameReader};
 use super::gate::Place;
-use crate::broker::{Broker, Connection, Identity, Listener, Reply, ReplyFuture};
-use crate::common::clock::SharedClock;
-use crate::common::shutdown::Shutdown;
-use crate::common::transport::BoxStream;
-use crate::protocol::{ApiKey, Frame, Str};
-use crate::security::listener::{ListenerSecurity, TlsServer};
-use crate::security::problem;
 
 /// How many requests of one connection may be in progress.
 const PIPELINED: usize = 64;
@@ -410,11 +410,11 @@ impl<'a> Line<'a> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use strandline_common::clock::{ManualClock, SystemClock};
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::common::clock::{ManualClock, SystemClock};
-    use crate::server::gate::Gate;
+    use crate::gate::Gate;
 
     #[tokio::test(start_paused = true)]
     async fn what_is_under_way_goes_on_while_a_reply_is_not_read() {

@@ -23,10 +23,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use strandline_common::buffer::{Buffer, BufferPool};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
-
-use crate::common::buffer::{Buffer, BufferPool};
 
 /// The maximum size of the first read of a frame: one page.
 const SCRATCH: usize = 4096;
@@ -221,9 +220,10 @@ impl FrameReader {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use futures_util::FutureExt;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn reader() -> FrameReader {
         FrameReader::new(Intake::new(BufferPool::new(1 << 20), 1 << 20, None))

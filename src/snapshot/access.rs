@@ -2,17 +2,17 @@
 //!
 //! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
 
-use crate::client::ClientError;
-use crate::client::admin::Admin;
-use crate::client::admin::configs::Resource;
-use crate::client::admin::quotas::QuotaEntity;
-use crate::metadata::plan::{self, NewScram, ScramChange};
-use crate::metadata::quotas::{QuotaChange, alter_quotas};
-use crate::metadata::records::ConfigRecord;
-use crate::metadata::{Image, MetadataRecord, ResourceType};
-use crate::protocol::Str;
-use crate::protocol::acl::AclFilter;
-use crate::security::sasl::Mechanism;
+use strandline_client::ClientError;
+use strandline_client::admin::Admin;
+use strandline_client::admin::configs::Resource;
+use strandline_client::admin::quotas::QuotaEntity;
+use strandline_metadata::plan::{self, NewScram, ScramChange};
+use strandline_metadata::quotas::{QuotaChange, alter_quotas};
+use strandline_metadata::records::ConfigRecord;
+use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_protocol::Str;
+use strandline_protocol::acl::AclFilter;
+use strandline_security::sasl::Mechanism;
 
 /// Kafka's number for a dynamic config of all brokers.
 const OF_ALL_BROKERS: i8 = 3;

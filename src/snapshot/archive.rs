@@ -7,9 +7,10 @@ use std::io::{self, IoSlice, Read, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_log::fs::{File, FileSystem, OpenMode};
+
 use super::CopyError;
 use super::folder::{MANIFEST, MAX_LEN, Manifest, damaged, files};
-use crate::log::fs::{File, FileSystem, OpenMode};
 
 /// The level of zstd: fast, because most records are compressed already.
 const LEVEL: i32 = 1;

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_broker::AsOf;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_log::LogReader;
+use strandline_log::as_of::AsOfError;
+use strandline_log::fs::SharedFs;
+use strandline_record::{Batch, EndTxnMarker, batches};
+
 use super::assemble::{Assembled, CopyError, open_log};
-use crate::broker::AsOf;
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::log::LogReader;
-use crate::log::as_of::AsOfError;
-use crate::log::fs::SharedFs;
-use crate::record::{Batch, EndTxnMarker, batches};
 
 /// How long before the moment the markers of a transaction may have been written that reaches over it.
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::broker::{CopiedPartition, SettleError, is_copied};
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::controller::{ControllerError, Voter, write_metadata};
-use crate::log::checkpoint::{self, Offsets};
-use crate::log::dir::CLEAN_SHUTDOWN;
-use crate::log::fs::{Durability, FileSystem, SharedFs, replace_file};
-use crate::log::meta_properties::{self, MetaProperties};
-use crate::log::{Handles, Log, LogConfig, LogOptions, StorageError, copy_log};
-use crate::metadata::Image;
-use crate::tiered::topics::TopicsError;
+use strandline_broker::{CopiedPartition, SettleError, is_copied};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_controller::{ControllerError, Voter, write_metadata};
+use strandline_log::checkpoint::{self, Offsets};
+use strandline_log::dir::CLEAN_SHUTDOWN;
+use strandline_log::fs::{Durability, FileSystem, SharedFs, replace_file};
+use strandline_log::meta_properties::{self, MetaProperties};
+use strandline_log::{Handles, Log, LogConfig, LogOptions, StorageError, copy_log};
+use strandline_metadata::Image;
+use strandline_tiered::topics::TopicsError;
 
 /// How many files of a log stay open.
 const MAX_OPEN_FILES: usize = 64;
@@ -51,7 +51,7 @@ pub enum CopyError {
     },
     /// The metadata contradicts itself.
     #[error("the metadata cannot be copied: {0}")]
-    Image(#[from] crate::metadata::image::ImageError),
+    Image(#[from] strandline_metadata::image::ImageError),
     /// The folder for the copy has other files.
     #[error("{0} is not empty: a copy needs a new folder")]
     NotEmpty(PathBuf),

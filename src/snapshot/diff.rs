@@ -21,15 +21,15 @@ use std::sync::Arc;
 use arrow_array::builder::{Int32Builder, Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
+use strandline_arrow::ScanError;
+use strandline_client::ClientError;
+use strandline_client::admin::Admin;
+use strandline_client::admin::configs::Resource;
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
+use strandline_config::topic as key;
+use strandline_protocol::ErrorCode;
 
 use super::groups::is_share_group;
-use crate::arrow::ScanError;
-use crate::client::ClientError;
-use crate::client::admin::Admin;
-use crate::client::admin::configs::Resource;
-use crate::common::ids::{NodeId, Offset, TopicPartition};
-use crate::config::topic as key;
-use crate::protocol::ErrorCode;
 
 /// Kafka's number for a config of the topic itself.
 const OF_TOPIC: i8 = 1;

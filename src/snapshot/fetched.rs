@@ -17,28 +17,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_arrow::source::{PartitionRange, Source};
+use strandline_arrow::{FetchSource, ScanError};
+use strandline_broker::write_positions;
+use strandline_client::ClientError;
+use strandline_client::admin::Admin;
+use strandline_client::admin::configs::Resource;
+use strandline_client::metadata::TopicView;
+use strandline_client::offsets::{EARLIEST, LATEST};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_config::{Values, rules};
+use strandline_log::AppendError;
+use strandline_log::fs::{OpenMode, SharedFs};
+use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_protocol::Str;
+use strandline_record::{BatchError, batches};
 
 use super::access;
 use super::assemble::{Assembled, CopyError, open_log};
 use super::folder::{self, Manifest};
 use super::groups::Groups;
 use super::mask::Mask;
-use crate::arrow::source::{PartitionRange, Source};
-use crate::arrow::{FetchSource, ScanError};
-use crate::broker::write_positions;
-use crate::client::ClientError;
-use crate::client::admin::Admin;
-use crate::client::admin::configs::Resource;
-use crate::client::metadata::TopicView;
-use crate::client::offsets::{EARLIEST, LATEST};
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::config::{Values, rules};
-use crate::log::AppendError;
-use crate::log::fs::{OpenMode, SharedFs};
-use crate::metadata::records::{PartitionRecord, TopicRecord};
-use crate::metadata::{Image, MetadataRecord, ResourceType, plan};
-use crate::protocol::Str;
-use crate::record::{BatchError, batches};
 
 /// The pause between two requests for the transactions whose commit has begun.
 const REST: Duration = Duration::from_millis(10);
@@ -72,14 +72,14 @@ pub enum FetchedError {
     },
 }
 
-impl From<crate::log::StorageError> for FetchedError {
-    fn from(error: crate::log::StorageError) -> FetchedError {
+impl From<strandline_log::StorageError> for FetchedError {
+    fn from(error: strandline_log::StorageError) -> FetchedError {
         FetchedError::Copy(error.into())
     }
 }
 
-impl From<crate::metadata::image::ImageError> for FetchedError {
-    fn from(error: crate::metadata::image::ImageError) -> FetchedError {
+impl From<strandline_metadata::image::ImageError> for FetchedError {
+    fn from(error: strandline_metadata::image::ImageError) -> FetchedError {
         FetchedError::Copy(error.into())
     }
 }

@@ -16,16 +16,16 @@ use std::path::Path;
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
+use strandline_config::Values;
+use strandline_log::fs::{Durability, FileSystem, OpenMode, SharedFs, read_file, replace_file};
+use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::archive;
 use super::assemble::{Assembled, CopyError, Target, identity};
 use super::life::Lineage;
 use super::verify::Headers;
 use super::workspace::Workspace;
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use crate::config::Values;
-use crate::log::fs::{Durability, FileSystem, OpenMode, SharedFs, read_file, replace_file};
-use crate::metadata::topic_name::METADATA_TOPIC;
 
 /// The list's name.
 pub(super) const MANIFEST: &str = "snapshot.json";
@@ -313,8 +313,9 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
 mod tests {
     use std::sync::Arc;
 
+    use strandline_log::fs::memory::{Fault, MemoryFs};
+
     use super::*;
-    use crate::log::fs::memory::{Fault, MemoryFs};
 
     fn write(fs: &MemoryFs, root: &Path, cluster_id: &str) {
         fs.create_dir_all(root).unwrap();

@@ -3,15 +3,15 @@
 //! Consumer groups and streams groups have committed offsets. A share group has a start offset for each partition. No cluster
 //! returns which later records it has finished, so the copy delivers those again.
 
-use crate::broker::GroupPositions;
-use crate::client::ClientError;
-use crate::client::admin::Admin;
-use crate::client::admin::configs::Resource;
-use crate::client::admin::groups::GroupListing;
-use crate::common::ids::TopicPartition;
-use crate::metadata::image::ImageError;
-use crate::metadata::{Image, ResourceType};
-use crate::protocol::ErrorCode;
+use strandline_broker::GroupPositions;
+use strandline_client::ClientError;
+use strandline_client::admin::Admin;
+use strandline_client::admin::configs::Resource;
+use strandline_client::admin::groups::GroupListing;
+use strandline_common::ids::TopicPartition;
+use strandline_metadata::image::ImageError;
+use strandline_metadata::{Image, ResourceType};
+use strandline_protocol::ErrorCode;
 
 /// Kafka's number for a config of the group itself.
 const OF_GROUP: i8 = 8;

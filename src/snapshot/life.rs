@@ -9,21 +9,22 @@
 //! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
 //!
 //! `topics restore` begins a new life of one topic in a running cluster, with the same record ([`origin_in_store`]). Brokers
-//! read the record: [`crate::tiered::lives`] shares the remote segments, and a table begins with its origin's rows.
+//! read the record: [`strandline_tiered::lives`] shares the remote segments, and a table begins with its origin's rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use strandline_broker::{AsOf, Unsettled, is_tiered, settle};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_config::tiered::Origin;
+use strandline_config::{Values, topic as key};
+use strandline_log::checkpoint::Offsets;
+use strandline_log::fs::{FileSystem, SharedFs};
+use strandline_metadata::{Image, ResourceType};
+use strandline_tiered::topics::StoredTopic;
+use strandline_tiered::{PartitionName, RemoteState};
+
 use super::assemble::{Assembled, CopyError};
-use crate::broker::{AsOf, Unsettled, is_tiered, settle};
-use crate::common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use crate::config::tiered::Origin;
-use crate::config::{Values, topic as key};
-use crate::log::checkpoint::Offsets;
-use crate::log::fs::{FileSystem, SharedFs};
-use crate::metadata::{Image, ResourceType};
-use crate::tiered::topics::StoredTopic;
-use crate::tiered::{PartitionName, RemoteState};
 
 /// How a new life relates to its origin.
 #[derive(Debug, Clone, Copy, Default)]

@@ -16,10 +16,10 @@ use std::fmt;
 use bytes::Bytes;
 use ring::hmac;
 use serde_json::Value;
+use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
+use strandline_record::{Batch, BatchError, Content};
 
 use super::json;
-use crate::arrow::schema_values::catalog::SCHEMAS_TOPIC;
-use crate::record::{Batch, BatchError, Content};
 
 /// The maximum size of a decompressed batch.
 const LIMIT: usize = 256 << 20;

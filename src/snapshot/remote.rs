@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt, TryStreamExt};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_log::fs::{FileSystem, OpenMode, remove_if_there, share_or_copy};
+use strandline_log::{AbortedTxn, partition_metadata};
+use strandline_tiered::object::Damaged;
+use strandline_tiered::topics::TopicsError;
+use strandline_tiered::{Files, PartitionName, RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 use super::assemble::{Assembled, CopyError};
 use super::folder::Reference;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::log::fs::{FileSystem, OpenMode, remove_if_there, share_or_copy};
-use crate::log::{AbortedTxn, partition_metadata};
-use crate::tiered::object::Damaged;
-use crate::tiered::topics::TopicsError;
-use crate::tiered::{Files, PartitionName, RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 /// How many partitions of a fork get their first state at a time.
 const AT_ONCE: usize = 16;
@@ -150,7 +150,7 @@ impl Download<'_> {
     /// Returns the file of the earlier snapshot that has exactly the batches of a segment.
     fn earlier_file(&self, segment: &RemoteSegment, crc: u32) -> Option<PathBuf> {
         let path = segment_path(self.earlier.as_ref()?, segment.start, "log");
-        let is_whole = crate::tiered::names::end_of(&segment.object) == Some(segment.end);
+        let is_whole = strandline_tiered::names::end_of(&segment.object) == Some(segment.end);
         let bytes = super::verify::mapped(self.fs, &path).ok().filter(|_| is_whole)?;
         (bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
     }
@@ -160,7 +160,7 @@ impl Download<'_> {
         let state = RemoteState { segments: vec![segment.clone()], ..RemoteState::default() };
         let (log, mut offset, mut position) = (RemoteLog { state: &state, reader: self.files }, segment.start, 0);
         while let Some(bytes) = log.read(offset, READ, true).await.map_err(failed(self.files))? {
-            for batch in crate::record::batches(&bytes) {
+            for batch in strandline_record::batches(&bytes) {
                 let checked = batch.and_then(|batch| batch.verify_crc().map(|()| batch.next_offset()));
                 let damaged = |error| Damaged(format!("{} is damaged at offset {offset}: {error}", segment.object));
                 offset = checked.map_err(|error| failed(self.files)(damaged(error).into()))?;

@@ -10,18 +10,19 @@
 
 use std::path::{Path, PathBuf};
 
+use strandline_broker::is_tiered;
+use strandline_common::ids::{NodeId, Timestamp};
+use strandline_config::{Values, topic as key};
+use strandline_controller::read_metadata;
+use strandline_log::fs::{Durability, FileSystem, SharedFs};
+use strandline_log::{checkpoint, copy_log};
+use strandline_metadata::ResourceType;
+
 use super::archive;
 use super::assemble::{Assembled, CopyError, Target, distribute, identity};
 use super::folder::{self, Manifest, partition_of};
 use super::life::Lineage;
 use super::workspace::Workspace;
-use crate::broker::is_tiered;
-use crate::common::ids::{NodeId, Timestamp};
-use crate::config::{Values, topic as key};
-use crate::controller::read_metadata;
-use crate::log::fs::{Durability, FileSystem, SharedFs};
-use crate::log::{checkpoint, copy_log};
-use crate::metadata::ResourceType;
 
 /// The options of [`restore`].
 #[derive(Debug, Clone, Default)]

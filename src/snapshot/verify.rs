@@ -9,15 +9,15 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use strandline_common::ids::Offset;
+use strandline_controller::read_metadata;
+use strandline_log::fs::{FileSystem, OpenMode};
+use strandline_log::{checkpoint, damage_in};
+use strandline_record::batches;
 
 use super::CopyError;
 use super::folder::{Manifest, Reference, damaged, partition_of};
 use super::life::{folder_in_store, remote_ranges};
-use crate::common::ids::Offset;
-use crate::controller::read_metadata;
-use crate::log::fs::{FileSystem, OpenMode};
-use crate::log::{checkpoint, damage_in};
-use crate::record::batches;
 
 /// Returns the content of a file, without a copy.
 pub(super) fn mapped(fs: &dyn FileSystem, path: &Path) -> io::Result<Bytes> {

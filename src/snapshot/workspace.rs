@@ -11,9 +11,10 @@
 
 use std::path::{Path, PathBuf};
 
+use strandline_common::ids::Uuid;
+use strandline_log::fs::{FileLock, FileSystem, SharedFs};
+
 use super::CopyError;
-use crate::common::ids::Uuid;
-use crate::log::fs::{FileLock, FileSystem, SharedFs};
 
 const LOCK: &str = ".lock";
 const OLD: &str = "old";

@@ -86,8 +86,9 @@ fn set_direct(_file: &File, _is_direct: bool) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::buffer::BufferPool;
+
     use super::*;
-    use crate::common::buffer::BufferPool;
 
     #[test]
     fn bytes_of_any_alignment_are_read_as_they_were_written() {

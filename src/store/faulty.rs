@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 /// What happens to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub enum Fate {
     /// It works.
     Works,
     /// It fails without an effect.
@@ -35,7 +35,7 @@ type Choose = dyn FnMut(&str, &Path) -> Fate + Send;
 
 /// The store.
 #[derive(Clone)]
-pub(crate) struct FaultyStore {
+pub struct FaultyStore {
     under: Arc<dyn ObjectStore>,
     choose: Arc<Mutex<Box<Choose>>>,
     /// Closed when waiting requests may go on.
@@ -60,7 +60,7 @@ fn lost() -> Error {
 
 impl FaultyStore {
     /// Wraps a store that works.
-    pub(crate) fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
+    pub fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
         FaultyStore {
             under,
             choose: Arc::new(Mutex::new(Box::new(|_, _| Fate::Works))),
@@ -69,12 +69,12 @@ impl FaultyStore {
     }
 
     /// Lets the requests go on that wait, and all later ones.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.gate.close();
     }
 
     /// Sets what happens to each request from now on: by its name (put, upload, get, list, delete) and its path.
-    pub(crate) fn set(&self, choose: impl FnMut(&str, &Path) -> Fate + Send + 'static) {
+    pub fn set(&self, choose: impl FnMut(&str, &Path) -> Fate + Send + 'static) {
         *self.choose.lock() = Box::new(choose);
     }
 

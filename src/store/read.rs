@@ -11,8 +11,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectStore};
-
-use crate::common::buffer::BufferPool;
+use strandline_common::buffer::BufferPool;
 
 /// Returns bytes of an object; fewer if it ends before. Their buffer is from `buffers`.
 ///
@@ -60,7 +59,7 @@ mod tests {
     use object_store::{ObjectStoreExt, PutPayload};
 
     use super::*;
-    use crate::store::Store;
+    use crate::Store;
 
     #[tokio::test]
     async fn a_folder_and_a_remote_store_return_the_same_parts() {

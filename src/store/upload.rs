@@ -10,10 +10,10 @@ use std::sync::Arc;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStoreExt, PutPayload, Result};
+use strandline_common::buffer::BufferPool;
 
 use super::read::blocking;
 use super::{Store, direct};
-use crate::common::buffer::BufferPool;
 
 /// How many bytes are read back with one request. A request may take 30 s.
 const READ_BACK: u64 = 16 << 20;

@@ -12,14 +12,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use strandline_common::buffer::BufferPool;
+use strandline_common::ids::Uuid;
+use strandline_store::{self as store, Store, TABLES};
 
 use super::lives::Numbered;
 use super::names::{self, PartitionName};
 use super::object::{Damaged, SegmentObject, Tail};
 use super::state::{RemoteSegment, RemoteState};
-use crate::common::buffer::BufferPool;
-use crate::common::ids::Uuid;
-use crate::store::{self, Store, TABLES};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
 const PART: usize = 16 << 20;
@@ -80,8 +80,8 @@ impl Files {
     }
 
     /// Returns the same access with parts of this size, so that small segments have several.
-    #[cfg(test)]
-    pub(crate) fn in_parts_of(self, part: usize) -> Files {
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn in_parts_of(self, part: usize) -> Files {
         Files { part, ..self }
     }
 

@@ -18,12 +18,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::Offset;
+use strandline_config::tiered::Origin;
+use strandline_store::{TABLES, tables_folder};
+
 use super::files::{Files, StoreError};
 use super::names::{self, PartitionName};
 use super::state::{Ancestor, RemoteState};
-use crate::common::ids::Offset;
-use crate::config::tiered::Origin;
-use crate::store::{TABLES, tables_folder};
 
 /// A state file with its number.
 pub type Numbered = (u64, RemoteState);

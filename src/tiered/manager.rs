@@ -17,11 +17,12 @@
 //! Crash: after any step, the next leader loads the newest state file and continues. An object that no state names is
 //! found by its sweep.
 
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_log::leader_epoch::EpochEntry;
+use strandline_log::{SegmentInfo, Tiering};
+
 use super::names;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::log::leader_epoch::EpochEntry;
-use crate::log::{SegmentInfo, Tiering};
 
 /// The partition on this broker's disk, and its configuration.
 #[derive(Debug, Clone)]

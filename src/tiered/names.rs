@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 /// A partition's folder in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

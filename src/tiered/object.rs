@@ -14,14 +14,14 @@
 //! offset to the segment's end. With them, a replica without records can continue behind the segment.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_log::leader_epoch::{EpochEntry, LeaderEpochs};
+use strandline_log::offset_index::{self, OffsetIndex};
+use strandline_log::time_index::{self, TimeIndex};
+use strandline_log::{AbortedTxn, ClosedSegment, transaction_index};
+use strandline_record::batches;
 
 use super::state::RemoteSegment;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::log::leader_epoch::{EpochEntry, LeaderEpochs};
-use crate::log::offset_index::{self, OffsetIndex};
-use crate::log::time_index::{self, TimeIndex};
-use crate::log::{AbortedTxn, ClosedSegment, transaction_index};
-use crate::record::batches;
 
 const MAGIC: &[u8; 8] = b"strandl1";
 /// The length of the footer in bytes.

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_log::read::first_record;
+use strandline_log::{AbortedTxn, LogStart, TimestampOffset};
+use strandline_record::{LOG_OVERHEAD, batches};
 
 use super::files::{Files, StoreError};
 use super::names::PartitionName;
 use super::object::{Damaged, Tail};
 use super::state::{RemoteSegment, RemoteState};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::log::read::first_record;
-use crate::log::{AbortedTxn, LogStart, TimestampOffset};
-use crate::record::{LOG_OVERHEAD, batches};
 
 /// How many bytes a search by time reads at once.
 const SEARCHED: usize = 1 << 20;

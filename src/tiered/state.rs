@@ -9,10 +9,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::config::tiered::Origin;
-use crate::config::topic as key;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_config::tiered::Origin;
+use strandline_config::topic as key;
 
 /// The leader epoch of the last state of a deleted topic. It fences every leader.
 const DELETED: LeaderEpoch = LeaderEpoch::MAX;
@@ -165,7 +164,7 @@ impl RemoteState {
     }
 
     /// Removes the records from `offset` on, which the leader does not have. Returns the objects that no reader needs.
-    pub(super) fn end_at(&mut self, offset: Offset) -> Vec<String> {
+    pub fn end_at(&mut self, offset: Offset) -> Vec<String> {
         let kept = self.segments.partition_point(|segment| segment.start < offset);
         let gone = self.segments.drain(kept..).map(|segment| segment.object).collect();
         if let Some(last) = self.segments.last_mut() {

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_log::leader_epoch::EpochEntry;
+use strandline_log::{SegmentInfo, Tiering};
 
 use super::manager::{Local, Outcome, RemoteLogManager, Task};
 use super::names::PartitionName;
 use super::state::{RemoteSegment, RemoteState, TopicInfo};
-use crate::common::ids::{LeaderEpoch, Offset, Uuid};
-use crate::log::leader_epoch::EpochEntry;
-use crate::log::{SegmentInfo, Tiering};
 
 const NOW: i64 = 1_000_000;
 

@@ -10,14 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use strandline_common::ids::Uuid;
+use strandline_log::fs::{Entry, FileSystem};
+use strandline_log::meta_properties::MetaProperties;
+use strandline_store::{self as store, Options, Store};
+
 use super::files::{Files, MORE, StoreError};
 use super::lives::{Numbered, is_continued_by};
 use super::names::{PartitionName, topic_of};
 use super::state::{RemoteState, TopicInfo};
-use crate::common::ids::Uuid;
-use crate::log::fs::{Entry, FileSystem};
-use crate::log::meta_properties::MetaProperties;
-use crate::store::{self, Options, Store};
 
 /// Why the topics in a store cannot be found.
 #[derive(Debug, thiserror::Error)]

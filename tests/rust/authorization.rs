@@ -88,6 +88,7 @@ impl Server {
             cluster_id: None,
             controller_listener: None,
             voters: Vec::new(),
+            tables: None,
             object_store: None,
         };
         let broker = Broker::open(options).await.unwrap();

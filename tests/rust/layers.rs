@@ -1,32 +1,33 @@
 //! The rules for the sources, checked.
 //!
-//! The table in `src/lib.rs` gives each module its layer: a module imports only modules of lower layers. The other rules are
-//! about the length of a file, its first line, access to the outside, `unsafe`, and the English of comments. A breach is
-//! reported as `file:line: what is wrong: what would be right`. A small lexer reads the sources, so that paths in comments
-//! and strings do not count, and `use` trees, `super::` chains and inline modules do.
+//! The table in `src/lib.rs` gives each crate its layer: a crate depends only on crates of lower layers. The other rules are
+//! about the length of a file, its first line, access to the outside, and `unsafe`. A breach is reported as
+//! `file:line: what is wrong: what would be right`. A small lexer reads the sources, so that paths in comments and strings
+//! do not count, and `use` trees do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use strandline::common::log_levels::PARTS;
+use strandline::common::log_levels::{PARTS, logger_of};
 
-use super::sources::{Source, UsedPath};
+use super::sources::Source;
 
 /// How long a file may be, tests included.
 const MAX_LINES: usize = 700;
 
-/// What only a door may use, and where the doors are: a file whose path starts so.
-struct Door {
+/// Paths that only certain files may use.
+struct Restriction {
     uses: &'static [&'static [&'static str]],
-    doors: &'static [&'static str],
+    /// The files that may, by the beginnings of their paths.
+    files: &'static [&'static str],
     instead: &'static str,
     /// Whether test code may use it too.
     open_to_tests: bool,
 }
 
-const DOORS: &[Door] = &[
-    Door {
+const RESTRICTIONS: &[Restriction] = &[
+    Restriction {
         uses: &[
             &["SystemTime"],
             &["UNIX_EPOCH"],
@@ -36,11 +37,11 @@ const DOORS: &[Door] = &[
             &["tokio", "time"],
         ],
         // The bindings wait for a person's Ctrl-C in the real world's time, and files have times of their own.
-        doors: &["src/common/clock.rs", "src/log/fs/real.rs", "src/security/files.rs", "src/python/"],
+        files: &["src/common/clock.rs", "src/log/fs/real.rs", "src/security/files.rs", "src/python/"],
         instead: "take `now` as an argument, or wait on a common::clock::Clock",
         open_to_tests: false,
     },
-    Door {
+    Restriction {
         uses: &[
             &["tokio", "net"],
             &["net", "TcpListener"],
@@ -49,15 +50,15 @@ const DOORS: &[Door] = &[
             &["unix", "net"],
             &["net", "ToSocketAddrs"],
         ],
-        doors: &["src/common/transport.rs"],
+        files: &["src/common/transport.rs"],
         instead: "use the common::transport::Transport that you are given",
         open_to_tests: false,
     },
-    Door {
+    Restriction {
         uses: &[&["std", "fs"], &["tokio", "fs"], &["File", "open"], &["File", "create"]],
         // The command line reads the user's own files, also packed ones, and certificates are files of their own. An
         // object store may be a folder.
-        doors: &[
+        files: &[
             "src/log/fs",
             "src/store/",
             "src/cli/",
@@ -70,7 +71,7 @@ const DOORS: &[Door] = &[
     },
 ];
 
-/// Where `unsafe` may stand, each with its SAFETY line.
+/// Where `unsafe` may be, each with its SAFETY line.
 const UNSAFE: &[&str] = &["src/log/fs", "src/common/buffer.rs", "src/protocol/primitives/string.rs", "src/python/"];
 
 /// The modules and their layers, from the table in `src/lib.rs`.
@@ -85,65 +86,24 @@ fn layers(lib: &str) -> BTreeMap<String, u32> {
             let name = name.trim().trim_start_matches('[').trim_end_matches(']').trim_matches('`');
             assert!(
                 modules.insert(name.to_owned(), layer).is_none(),
-                "src/lib.rs: module {name} stands in the table twice"
+                "src/lib.rs: module {name} is in the table twice"
             );
         }
     }
     modules
 }
 
-/// The module that a path of `source` leads to, or what is wrong with the path; `None` where it stays outside the crate.
-fn module_of(source: &Source, path: &UsedPath) -> Option<Result<String, String>> {
-    let parts: Vec<&str> = path.parts.iter().map(String::as_str).collect();
-    let (mut module, rest) = match *parts.first()? {
-        // The bindings are a crate of their own, which uses this one by its name.
-        "crate" if source.module.first().is_some_and(|module| module == "python") => (vec!["python"], &parts[1..]),
-        "crate" | "strandline" => (Vec::new(), &parts[1..]),
-        "super" | "self" => {
-            let mut module: Vec<&str> = source.module.iter().chain(&path.inside).map(String::as_str).collect();
-            let mut rest = &parts[..];
-            while let Some(&step @ ("super" | "self")) = rest.first() {
-                if step == "super" && module.pop().is_none() {
-                    return Some(Err("leads out of the crate".to_owned()));
-                }
-                rest = &rest[1..];
-            }
-            (module, rest)
-        }
-        _ => return None,
-    };
-    module.extend(rest);
-    match (module.first(), module.len()) {
-        (None, _) if parts == ["crate"] => None,
-        (None, _) | (Some(&"*"), _) => Some(Err("takes the whole crate: name the module".to_owned())),
-        (Some(_), 1) if path.is_macro => None,
-        (Some(module), _) => Some(Ok((*module).to_owned())),
-    }
+/// Returns the crates of this workspace that a crate needs, apart from its tests.
+fn dependencies(name: &str) -> Vec<String> {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{name}/Cargo.toml"));
+    let manifest = fs::read_to_string(manifest).unwrap();
+    let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").take_while(|line| !line.is_empty());
+    lines.filter_map(|line| Some(line.strip_prefix("strandline-")?.split(['.', ' ']).next()?.to_owned())).collect()
 }
 
-fn check_layers(source: &Source, modules: &BTreeMap<String, u32>, wrong: &mut Vec<String>) {
-    let file = &source.file;
-    let Some(own) = source.module.first() else { return };
-    let Some(own_layer) = modules.get(own) else {
-        wrong.push(format!("{file}:1: module `{own}` is not in the table of src/lib.rs: give it a layer there"));
-        return;
-    };
-    for path in &source.paths {
-        let (line, shown) = (path.line, path.parts.join("::"));
-        match module_of(source, path) {
-            None => {}
-            Some(Err(why)) => wrong.push(format!("{file}:{line}: `{shown}` {why}")),
-            Some(Ok(module)) if module == *own => {}
-            Some(Ok(module)) => match modules.get(&module) {
-                None => wrong.push(format!("{file}:{line}: `{shown}`: `{module}` is not a module of src/lib.rs")),
-                Some(layer) if layer < own_layer => {}
-                Some(layer) => wrong.push(format!(
-                    "{file}:{line}: `{shown}`: {own} (layer {own_layer}) may not know {module} (layer {layer}): \
-                     a module imports only lower layers"
-                )),
-            },
-        }
-    }
+/// Returns a crate and all that it needs, also through others.
+fn needs(name: &str) -> BTreeSet<String> {
+    dependencies(name).iter().flat_map(|other| needs(other)).chain([name.to_owned()]).collect()
 }
 
 fn check_rules(source: &Source, wrong: &mut Vec<String>) {
@@ -157,14 +117,14 @@ fn check_rules(source: &Source, wrong: &mut Vec<String>) {
     if !source.text.trim_start().starts_with("//!") {
         wrong.push(format!("{file}:1: does not open with `//!`: say what the file is for"));
     }
-    for door in DOORS {
-        if door.doors.iter().any(|open| file.starts_with(open)) {
+    for rule in RESTRICTIONS {
+        if rule.files.iter().any(|open| file.starts_with(open)) {
             continue;
         }
-        for path in source.paths.iter().filter(|path| !(door.open_to_tests && path.in_tests)) {
-            if door.uses.iter().any(|used| path.parts.windows(used.len()).any(|part| part == *used)) {
+        for path in source.paths.iter().filter(|path| !(rule.open_to_tests && path.in_tests)) {
+            if rule.uses.iter().any(|used| path.parts.windows(used.len()).any(|part| part == *used)) {
                 let (line, shown) = (path.line, path.parts.join("::"));
-                wrong.push(format!("{file}:{line}: `{shown}` goes outside past the door: {}", door.instead));
+                wrong.push(format!("{file}:{line}: `{shown}` is not allowed here: {}", rule.instead));
             }
         }
     }
@@ -206,27 +166,34 @@ fn none(wrong: Vec<String>) {
 }
 
 #[test]
-fn a_module_imports_only_lower_layers() {
-    let modules = layers(&lib());
-    assert!(modules.len() >= 10, "the table in src/lib.rs could not be read: {modules:?}");
+fn the_map_has_every_crate_above_its_dependencies() {
+    let layers = layers(&lib());
+    let crates: BTreeSet<String> = read("src").iter().filter_map(|source| source.module.first().cloned()).collect();
+    assert_eq!(layers.keys().cloned().collect::<BTreeSet<_>>(), crates, "the table in src/lib.rs");
     let mut wrong = Vec::new();
-    let sources = read("src");
-    for source in &sources {
-        check_layers(source, &modules, &mut wrong);
-    }
-    for module in modules.keys().filter(|module| !sources.iter().any(|source| source.module.first() == Some(module))) {
-        wrong.push(format!("src/lib.rs:1: module `{module}` of the table has no files"));
+    for (name, layer) in &layers {
+        let above = dependencies(name).into_iter().filter(|other| layers[other] >= *layer);
+        wrong.extend(above.map(|other| format!("src/{name}/Cargo.toml: {other} is not in a layer below {layer}")));
     }
     none(wrong);
 }
 
 #[test]
+fn the_broker_and_the_client_build_without_each_other() {
+    for (name, others) in [("broker", ["client", "arrow", "iceberg"]), ("client", ["log", "broker", "arrow"])] {
+        let needed = needs(name);
+        assert!(needed.contains("protocol"), "{name}: {needed:?}");
+        assert!(!others.iter().any(|other| needed.contains(*other)), "{name}: {needed:?}");
+    }
+}
+
+#[test]
 fn every_part_that_logs_has_a_logger() {
     let logs = |source: &Source| source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing");
-    let parts: BTreeSet<String> =
-        read("src").iter().filter(|it| logs(it)).filter_map(|it| it.module.first().cloned()).collect();
-    let known = PARTS.iter().map(|part| (*part).to_owned());
-    assert_eq!(parts, known.chain(["python".to_owned()]).collect(), "common::log_levels::PARTS");
+    let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::")));
+    let loggers: Vec<String> = read("src").iter().filter(|source| logs(source)).map(logger).collect();
+    let parts: BTreeSet<&str> = loggers.iter().filter_map(|logger| logger.split("::").nth(1)).collect();
+    assert_eq!(parts, PARTS.iter().copied().chain(["python"]).collect(), "common::log_levels::PARTS");
 }
 
 #[test]
@@ -243,11 +210,8 @@ fn every_source_keeps_the_rules() {
 
 /// What the rules say of a file of the given name and text.
 fn judge(file: &str, text: &str) -> String {
-    let modules =
-        layers("//! | 1 | [`common`] |\n//! | 2 | [`record`], `wire` |\n//! | 3 | [`log`] |\n//! | 4 | `python` |");
     let source = Source::read(file, &format!("//! For a test.\n{text}\n"));
     let mut wrong = Vec::new();
-    check_layers(&source, &modules, &mut wrong);
     check_rules(&source, &mut wrong);
     wrong.join("\n")
 }
@@ -255,30 +219,16 @@ fn judge(file: &str, text: &str) -> String {
 #[test]
 fn a_breach_is_reported_with_its_line_and_rule() {
     for (file, text, expected) in [
-        (
-            "src/record/a.rs",
-            "\nuse crate::log::Log;",
-            "src/record/a.rs:3: `crate::log::Log`: record (layer 2) may not know",
-        ),
-        ("src/record/a.rs", "use crate::{common::ids, log};", "may not know log (layer 3)"),
-        ("src/record/a.rs", "fn f() { crate::wire::g() }", "record (layer 2) may not know wire (layer 2)"),
-        ("src/record/a.rs", "use super::super::log::Log;", "may not know log"),
-        ("src/record/mod.rs", "mod tests { use super::super::log::Log; }", "may not know log"),
-        ("src/record/mod.rs", "use super::*;", "takes the whole crate"),
-        ("src/record/mod.rs", "use crate::*;", "takes the whole crate"),
-        ("src/record/mod.rs", "use crate::thing;", "`thing` is not a module"),
-        ("src/python/a.rs", "use strandline::thing;", "`thing` is not a module"),
-        ("src/attic/mod.rs", "", "src/attic/mod.rs:1: module `attic` is not in the table"),
-        ("src/log/a.rs", "use std::{fs, io};", "`std::fs` goes outside past the door: use the log's FileSystem"),
-        ("src/log/a.rs", "fn f() { let t = std::time::Instant::now(); }", "past the door: take `now`"),
-        ("src/log/a.rs", "use tokio::net::TcpStream;", "past the door: use the common::transport"),
-        ("src/log/tests.rs", "fn f() { std::thread::sleep(D); }", "past the door"),
+        ("src/log/a.rs", "use std::{fs, io};", "`std::fs` is not allowed here: use the log's FileSystem"),
+        ("src/log/a.rs", "fn f() { let t = std::time::Instant::now(); }", "not allowed here: take `now`"),
+        ("src/log/a.rs", "use tokio::net::TcpStream;", "not allowed here: use the common::transport"),
+        ("src/log/tests.rs", "fn f() { std::thread::sleep(D); }", "not allowed here"),
         ("src/log/a.rs", "fn f() { unsafe { g() } }", "src/log/a.rs:2: `unsafe` outside"),
         ("src/log/fs.rs", "fn f() { unsafe { g() } }", "without a SAFETY line"),
         ("src/log/a.rs", &"\n".repeat(800), "lines, at most 700"),
     ] {
         let found = judge(file, text);
-        assert!(found.contains(expected), "{file}: {text:.60}\n  told: {found:?}\n  not:  {expected:?}");
+        assert!(found.contains(expected), "{file}: {text:.60}\n  found: {found:?}\n  not:  {expected:?}");
     }
     let mut wrong = Vec::new();
     check_rules(&Source::read("src/log/a.rs", "use std::io;\n"), &mut wrong);
@@ -288,15 +238,13 @@ fn a_breach_is_reported_with_its_line_and_rule() {
 #[test]
 fn a_source_that_keeps_the_rules_passes() {
     for (file, text) in [
-        ("src/record/a.rs", "use crate::common::ids; use super::b::C; // crate::log"),
-        ("src/record/a.rs", "/* crate::log /* nested */ */ const S: &str = r#\"crate::log \"quoted\"\"#;"),
+        ("src/record/a.rs", "use super::b::C; // std::fs"),
+        ("src/record/a.rs", "/* std::fs /* nested */ */ const S: &str = r#\"std::fs \"quoted\"\"#;"),
         ("src/record/a.rs", "pub(crate) fn f<'a>(c: &'a str) -> char { '\"' } mod tests { use super::*; }"),
-        ("src/record/a.rs", "pub(in crate::record) fn f() { crate::message! {} self::g() }"),
         ("src/log/a.rs", "use std::time::{Duration, Instant}; use crate::{common, record::Batch};"),
         ("src/log/a.rs", "mod tests { use std::fs; }"),
         ("src/log/fs/real.rs", "use std::fs;\n// SAFETY: nobody writes.\nfn f() { unsafe { g() } }"),
         ("src/common/clock.rs", "use std::time::SystemTime;"),
-        ("src/python/a.rs", "use crate::convert; use strandline::log::Log;"),
     ] {
         assert_eq!(judge(file, text), "", "{file}: {text}");
     }

@@ -8,11 +8,7 @@
 pub(crate) struct UsedPath {
     pub(crate) parts: Vec<String>,
     pub(crate) line: usize,
-    /// The inline modules around the path, outermost first.
-    pub(crate) inside: Vec<String>,
     pub(crate) in_tests: bool,
-    /// Whether it is the name of a macro that is called.
-    pub(crate) is_macro: bool,
 }
 
 /// The properties of a file that the rules check.
@@ -71,13 +67,11 @@ fn paths(tokens: &[Token], in_tests: bool) -> Vec<UsedPath> {
                 at += 1;
             }
             word if is_word(word) => {
-                let inside: Vec<String> = modules.iter().map(|(name, _)| name.clone()).collect();
-                let in_tests = in_tests || inside.iter().any(|name| is_test_module(name));
+                let in_tests = in_tests || modules.iter().any(|(name, _)| is_test_module(name));
                 let mut trees = Vec::new();
                 at = unfold(tokens, at, &[], &mut trees);
-                let is_macro = text(at) == "!";
                 for (parts, line) in trees {
-                    found.push(UsedPath { parts, line, inside: inside.clone(), in_tests, is_macro });
+                    found.push(UsedPath { parts, line, in_tests });
                 }
             }
             _ => at += 1,

@@ -4,7 +4,7 @@
 //! bit more than 1 in another. Other cells of its column decide, or other columns of the file; if none does, it stays
 //! text.
 
-use crate::arrow::json::is_number;
+use crate::json::is_number;
 
 /// A decimal sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use arrow_schema::{ArrowError, DataType, Field, Schema};
 
 use super::Pairs;
 use super::values::Values;
-use crate::arrow::json::{JsonBuilder, Reason};
-use crate::arrow::schema::Inferred;
+use crate::json::{JsonBuilder, Reason};
+use crate::schema::Inferred;
 
 /// The records of a file of JSON objects.
 pub struct Lines<R> {

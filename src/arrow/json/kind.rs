@@ -218,7 +218,7 @@ impl Kind {
 
 /// The type that holds one number exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Number {
+pub enum Number {
     /// An int64 that is a float64 too.
     Small,
     /// Any other int64.
@@ -233,7 +233,7 @@ pub(crate) enum Number {
 
 /// Returns the type of a number as it was written; `None` if it is none.
 #[inline]
-pub(crate) fn number_of(text: &[u8]) -> Option<Number> {
+pub fn number_of(text: &[u8]) -> Option<Number> {
     if !number::is_number(text) {
         return number::NOT_FINITE.iter().any(|(word, ..)| word.as_bytes() == text).then_some(Number::Double);
     }
@@ -279,7 +279,7 @@ pub(super) fn behind(tape: &Tape<'_>, at: u32) -> u32 {
 
 /// Returns the type of a column for readers that cannot start again when a field gets its first value: a field without
 /// values is text, which fits any value.
-pub(in crate::arrow) fn settled(data_type: &DataType) -> DataType {
+pub(crate) fn settled(data_type: &DataType) -> DataType {
     let field = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(settled(field.data_type())));
     match data_type {
         DataType::Null => DataType::Utf8,

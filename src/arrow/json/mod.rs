@@ -21,7 +21,7 @@ mod notes;
 mod number;
 mod object;
 mod plain;
-pub(crate) mod raw;
+pub mod raw;
 mod text;
 
 use std::borrow::Cow;
@@ -38,12 +38,12 @@ use parking_lot::Mutex;
 use self::factory::{Factory, Purpose};
 use self::kind::Kind;
 pub(super) use self::kind::settled;
-pub(crate) use self::kind::{Number, number_of};
+pub use self::kind::{Number, number_of};
 use self::notes::Notes;
 pub(super) use self::notes::{Misfit, count};
 pub(super) use self::number::is_number;
 use self::plain::Plain;
-pub(crate) use self::text::data;
+pub use self::text::data;
 use super::schema::Inferred;
 
 /// The number of values, and of their bytes, that are decoded at once: the decoder's tape should stay in the cache.
@@ -402,7 +402,7 @@ pub(crate) type Exactly = (Vec<ArrayRef>, Vec<(usize, String)>);
 ///
 /// # Errors
 /// A type has no decoder.
-pub(crate) fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<Exactly, ArrowError> {
+pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<Exactly, ArrowError> {
     let mut builder = JsonBuilder::new(schema, Inferred::Types);
     values.for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish()?;

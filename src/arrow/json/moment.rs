@@ -6,8 +6,7 @@
 use arrow_array::timezone::Tz;
 use arrow_cast::parse::{string_to_datetime, string_to_time_nanoseconds};
 use arrow_schema::TimeUnit;
-
-use crate::common::datetime;
+use strandline_common::datetime;
 
 const NANOS: i128 = 1_000_000_000;
 

@@ -16,17 +16,17 @@ use super::text;
 
 /// A value that does not fit its column.
 #[derive(Debug, Clone)]
-pub(in crate::arrow) struct Misfit {
+pub(crate) struct Misfit {
     /// The position of the value on the tape, which is later replaced by its row.
     pub(super) at: usize,
     /// The path of the field: `order.price`. Empty for the record's value itself.
-    pub(in crate::arrow) field: String,
+    pub(crate) field: String,
     /// The value as JSON, or its beginning.
-    pub(in crate::arrow) value: String,
+    pub(crate) value: String,
     /// Why it does not fit.
-    pub(in crate::arrow) problem: String,
+    pub(crate) problem: String,
     /// Whether no column can have the value, because it is a text that is not UTF-8.
-    pub(in crate::arrow) is_unreadable: bool,
+    pub(crate) is_unreadable: bool,
 }
 
 /// The notes.
@@ -41,7 +41,7 @@ pub(super) struct Noted {
 const MOST_LEFT_OUT: usize = 1_000;
 
 /// Counts a field without a column that `count` records have.
-pub(in crate::arrow) fn count(left_out: &mut BTreeMap<String, u64>, field: String, count: u64) {
+pub(crate) fn count(left_out: &mut BTreeMap<String, u64>, field: String, count: u64) {
     if left_out.len() < MOST_LEFT_OUT || left_out.contains_key(&field) {
         *left_out.entry(field).or_default() += count;
     }

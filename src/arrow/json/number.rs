@@ -178,7 +178,7 @@ pub(super) fn nearest(text: &str) -> Option<f64> {
 
 /// Returns whether JSON allows this number.
 #[inline]
-pub(in crate::arrow) fn is_number(text: &[u8]) -> bool {
+pub(crate) fn is_number(text: &[u8]) -> bool {
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let mut rest = text.strip_prefix(b"-").unwrap_or(text);
     let whole = digits(rest);
@@ -202,8 +202,9 @@ pub(in crate::arrow) fn is_number(text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn integers_are_exact_however_they_are_written() {

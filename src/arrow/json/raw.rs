@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use memchr::memchr2;
 
 /// A field of an object: its name, and its value as it was written.
-pub(crate) type Member<'a> = (Cow<'a, str>, &'a [u8]);
+pub type Member<'a> = (Cow<'a, str>, &'a [u8]);
 
 /// Returns the fields of an object in their order; `None` if the text is no object.
-pub(crate) fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
+pub fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
     parts(json, *b"{}", |rest| {
         let (name, rest) = split(rest)?;
         let (value, rest) = split(rest.strip_prefix(b":")?.trim_ascii_start())?;
@@ -19,7 +19,7 @@ pub(crate) fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
 }
 
 /// Returns the items of a list; `None` if the text is no list.
-pub(crate) fn items(json: &[u8]) -> Option<Vec<&[u8]>> {
+pub fn items(json: &[u8]) -> Option<Vec<&[u8]>> {
     parts(json, *b"[]", split)
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn string(value: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 /// Writes the name of an object's next field. The object has begun, and `out` ends with it.
-pub(crate) fn put_name(out: &mut Vec<u8>, name: &str) {
+pub fn put_name(out: &mut Vec<u8>, name: &str) {
     if out.last() != Some(&b'{') {
         out.push(b',');
     }

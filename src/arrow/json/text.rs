@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 
 use arrow_json::reader::{Tape, TapeElement};
+use strandline_registry::SchemaType;
+use strandline_registry::framing::{self, SchemaKey};
 
 use super::number::NOT_FINITE;
-use crate::registry::SchemaType;
-use crate::registry::framing::{self, SchemaKey};
 
 /// The byte order mark, which Windows programs write before a text.
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
 /// Returns a value without what serializers write in front of JSON: a byte order mark, or the id of its schema.
 #[inline]
-pub(crate) fn data(value: &[u8]) -> &[u8] {
+pub fn data(value: &[u8]) -> &[u8] {
     match value.first() {
         Some(0xEF) => value.strip_prefix(BOM).unwrap_or(value),
         Some(0) => match framing::split(value, None) {

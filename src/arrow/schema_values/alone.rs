@@ -8,6 +8,9 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray};
 use arrow_schema::{DataType, Fields, Schema, TimeUnit};
 use arrow_select::filter::filter;
+use strandline_registry::Parsed;
+use strandline_registry::avro::Kind;
+use strandline_registry::framing::{self, Framed, SchemaKey};
 
 use super::budget::OVERFLOW;
 use super::catalog::{Form, ValueSchemas};
@@ -16,11 +19,8 @@ use super::connect::Changes;
 use super::plan::{AsJson, NO_MESSAGE, Read};
 use super::types::{MAX_DIGITS, widened, wider, with_children};
 use super::{SchemaBuilder, avro, infer, new_cells, protobuf, texts};
-use crate::arrow::ScanError;
-use crate::arrow::schema::Inferred;
-use crate::registry::Parsed;
-use crate::registry::avro::Kind;
-use crate::registry::framing::{self, Framed, SchemaKey};
+use crate::ScanError;
+use crate::schema::Inferred;
 
 /// Returns a value as JSON.
 ///
@@ -78,7 +78,7 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
 
 /// The values of some rows of a record batch.
 #[derive(Debug)]
-pub(crate) enum Group<'a> {
+pub enum Group<'a> {
     /// Rows with the same columns.
     Typed(Vec<u32>, Fields, Vec<ArrayRef>),
     /// Objects in JSON with their rows, and the fields that their schema declares.
@@ -92,7 +92,7 @@ pub(crate) enum Group<'a> {
 ///
 /// # Errors
 /// The registry does not answer.
-pub(crate) fn by_schema<'a>(
+pub fn by_schema<'a>(
     schemas: &Arc<ValueSchemas>,
     (values, headers): (&'a BinaryArray, &'a ListArray),
     depth: usize,

@@ -4,13 +4,13 @@
 //! writer's fields without a column are skipped.
 
 use arrow_buffer::i256;
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
+use strandline_registry::protobuf::wire::{Reader, unzigzag};
 
 use super::Decoded;
 use super::avro_plan::{Fields, Read, Top, Whole};
 use super::budget::{Budget, STEP};
 use super::cells::{Cells, Store};
-use crate::registry::avro::{AvroSchema, Kind, TypeId};
-use crate::registry::protobuf::wire::{Reader, unzigzag};
 
 /// How deep a value may contain others.
 pub(super) const MAX_DEPTH: usize = 200;

@@ -1,12 +1,13 @@
 //! Avro values as JSON: for types within themselves, for columns of text, and for the console.
 
+use strandline_registry::avro::{Kind, TypeId};
+use strandline_registry::definition::guid;
+
 use super::Decoded;
 use super::avro::{CUT, DEEP, Input, MAX_DEPTH};
 use super::budget::STEP;
 use super::logical::Logical;
 use super::texts::{decimal, hex, number, text};
-use crate::registry::avro::{Kind, TypeId};
-use crate::registry::definition::guid;
 
 impl Input<'_, '_> {
     /// Writes a value with a logical type as JSON: a decimal as a number, a date or a time as text.

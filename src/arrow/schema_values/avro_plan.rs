@@ -5,13 +5,13 @@ use std::ops::RangeInclusive;
 
 use arrow_buffer::i256;
 use arrow_schema::{DataType, Fields as Columns};
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use super::avro_types::{BRANCH, branch_names, branches};
 use super::cells::{Cells, Store};
 use super::logical::Logical;
 use super::types::{by_name, per_second};
 use super::{Decoded, MISFIT, VALUE};
-use crate::registry::avro::{AvroSchema, Kind, TypeId};
 
 /// How a value of a writer becomes a cell.
 #[derive(Debug)]

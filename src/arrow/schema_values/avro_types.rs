@@ -20,11 +20,11 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::{DataType, Fields};
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use super::VALUE;
 use super::logical::Logical;
 use super::types::{Around, field, joined, joined_fields, list, map, marked, names};
-use crate::registry::avro::{AvroSchema, Kind, TypeId};
 
 /// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
 /// has that name, and otherwise empty.

@@ -6,17 +6,17 @@ use std::sync::{Arc, OnceLock};
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use parking_lot::Mutex;
+use strandline_client::consumer::FetchedBatch;
+use strandline_record::RecordView;
+use strandline_registry::client::{Registered, RegistryClient, RegistryError};
+use strandline_registry::framing::{self, SchemaKey};
+use strandline_registry::{Image, Problem, Record};
 use tokio::runtime::Handle;
 
-use crate::arrow::ScanError;
-use crate::arrow::scan::{Scan, ScanOptions};
-use crate::arrow::schema::{Column, Shape};
-use crate::arrow::source::SharedSource;
-use crate::client::consumer::FetchedBatch;
-use crate::record::RecordView;
-use crate::registry::client::{Registered, RegistryClient, RegistryError};
-use crate::registry::framing::{self, SchemaKey};
-use crate::registry::{Image, Problem, Record};
+use crate::ScanError;
+use crate::scan::{Scan, ScanOptions};
+use crate::schema::{Column, Shape};
+use crate::source::SharedSource;
 
 /// The topic in which a registry has its schemas.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
@@ -124,7 +124,7 @@ impl ValueSchemas {
     }
 
     /// Sets the topic whose records are read; only the first call counts.
-    pub(crate) fn set_topic(&self, topic: &str) {
+    pub fn set_topic(&self, topic: &str) {
         self.subject.get_or_init(|| self.form.subject(topic));
     }
 
@@ -187,7 +187,7 @@ impl ValueSchemas {
     ///
     /// # Errors
     /// The registry does not answer. An id that it does not have is no error yet.
-    pub(in crate::arrow) async fn load(&self, batches: &[FetchedBatch]) -> Result<(), RegistryError> {
+    pub(crate) async fn load(&self, batches: &[FetchedBatch]) -> Result<(), RegistryError> {
         let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
         batches.iter().take(1).for_each(|batch| self.set_topic(&batch.partition().topic));
         let (mut last, subject) = (None, self.subject());

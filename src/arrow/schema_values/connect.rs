@@ -10,14 +10,14 @@ use arrow_schema::{DataType, Fields};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use strandline_registry::json::{JsonSchema, Node};
 
 use super::Decoded;
 use super::debezium::{NO_CHANGE, OPERATION};
 use super::logical::Logical;
 use super::texts::{decimal, hex, text};
 use super::types::{MAX_DIGITS, field, list};
-use crate::arrow::json::raw::{self, Member};
-use crate::registry::json::{JsonSchema, Node};
+use crate::json::raw::{self, Member};
 
 /// The parts of a change that have its content if there is no row: MongoDB's updates, and messages of PostgreSQL's log.
 pub(super) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
@@ -202,7 +202,7 @@ impl Changes {
     /// # Errors
     /// It is something else than a change.
     pub(super) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
-        let json = crate::arrow::json::data(json).trim_ascii();
+        let json = crate::json::data(json).trim_ascii();
         if json == b"null" {
             return Ok(None);
         }

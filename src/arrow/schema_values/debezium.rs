@@ -10,16 +10,16 @@
 //! and those of MongoDB, whose rows are texts with JSON, are read by [`connect`](super::connect).
 
 use arrow_schema::{DataType, Fields, TimeUnit};
+use strandline_registry::Parsed;
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
+use strandline_registry::protobuf::wire::{Reader, Value as Wire};
+use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 
 use super::avro_plan::{self, Targets};
 use super::avro_types::branches;
 use super::cells::{Cells, Store};
 use super::types::{joined_fields, marked};
 use super::{Decoded, avro, protobuf, protobuf_plan};
-use crate::registry::Parsed;
-use crate::registry::avro::{AvroSchema, Kind, TypeId};
-use crate::registry::protobuf::wire::{Reader, Value as Wire};
-use crate::registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 
 pub(super) const OPERATION: &str = "op";
 const TIME: &str = "source_time";

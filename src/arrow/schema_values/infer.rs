@@ -10,19 +10,19 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ListArray};
 use arrow_schema::{DataType, Fields, Schema};
+use strandline_registry::Parsed;
+use strandline_registry::avro::AvroSchema;
+use strandline_registry::framing::{self, SchemaKey};
 
 use super::catalog::{Form, ValueSchemas};
 use super::connect::{Changes, Connect};
 use super::plan::AsJson;
 use super::types::{field, join_fields, joined_fields, retyped, widened, wider, with_children};
 use super::{KEY, SchemaBuilder, VALUE, avro_types, debezium, json, protobuf_types};
-use crate::arrow::ScanError;
-use crate::arrow::json::Inference;
-use crate::arrow::scan::{INFERRED_FROM, Scan, ScanOptions};
-use crate::arrow::schema::{Binary, Column, Decoding, Inferred, Shape};
-use crate::registry::Parsed;
-use crate::registry::avro::AvroSchema;
-use crate::registry::framing::{self, SchemaKey};
+use crate::ScanError;
+use crate::json::Inference;
+use crate::scan::{INFERRED_FROM, Scan, ScanOptions};
+use crate::schema::{Binary, Column, Decoding, Inferred, Shape};
 
 /// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
 const PIECE: usize = 32 << 20;

@@ -12,11 +12,11 @@
 
 use arrow_schema::{DataType, Fields, TimeUnit};
 use serde_json::{Map, Value};
+use strandline_registry::json::{JsonSchema, Node};
 
 use super::VALUE;
 use super::types::{Around, MAX_DIGITS, field, joined, joined_fields, list, merge_fields};
-use crate::arrow::json::settled;
-use crate::registry::json::{JsonSchema, Node};
+use crate::json::settled;
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
 pub(super) const EXACT: &str = "strandline.type";

@@ -1,11 +1,11 @@
 //! What a number or bytes mean: Avro's logical types, and the same types as Kafka Connect and Debezium name them.
 
 use arrow_schema::{DataType, TimeUnit};
+use strandline_registry::avro::{Kind, Type};
 
 use super::Decoded;
 use super::texts::{moment, nanos, time_of_day};
 use super::types::MAX_DIGITS;
-use crate::registry::avro::{Kind, Type};
 
 /// A logical type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -54,6 +54,12 @@ use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
 use arrow_select::concat::concat;
 
 pub use self::alone::{json_text, single};
+use strandline_client::ClientError;
+use strandline_record::Headers;
+use strandline_registry::Parsed;
+use strandline_registry::client::{Registered, RegistryClient};
+use strandline_registry::framing::{self, Framed, SchemaKey};
+
 use self::catalog::{Form, ValueSchemas};
 use self::cells::Cells;
 use self::connect::Changes;
@@ -63,11 +69,6 @@ use self::types::Path;
 use super::json::{JsonBuilder, Misfit, Reason, count, is_number};
 use super::schema::Inferred;
 use super::{ScanError, SendError};
-use crate::client::ClientError;
-use crate::record::Headers;
-use crate::registry::Parsed;
-use crate::registry::client::{Registered, RegistryClient};
-use crate::registry::framing::{self, Framed, SchemaKey};
 
 /// Why a value cannot be read.
 type Decoded<T = ()> = Result<T, &'static str>;

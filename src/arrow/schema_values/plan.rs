@@ -3,15 +3,15 @@
 use std::borrow::Cow;
 
 use arrow_schema::Fields;
+use strandline_registry::Parsed;
+use strandline_registry::framing::{self, Framed};
+use strandline_registry::protobuf::wire::Value;
 
 use super::avro_plan::{self, Targets, Top, Whole};
 use super::catalog::Form;
 use super::cells::Cells;
 use super::connect::{Changes, Connect};
 use super::{Decoded, KEY, VALUE, avro, debezium, infer, json, json_text, protobuf, protobuf_plan};
-use crate::registry::Parsed;
-use crate::registry::framing::{self, Framed};
-use crate::registry::protobuf::wire::Value;
 
 pub(super) const NO_MESSAGE: &str = "its schema has no message at these indexes";
 

@@ -4,13 +4,14 @@
 
 use std::collections::HashMap;
 
+use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint, unzigzag};
+use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
+
 use super::budget::Budget;
 use super::cells::{Cells, Store};
 use super::protobuf_plan::{Plan, Read, Shape};
 use super::texts::text;
 use super::{Decoded, MISFIT};
-use crate::registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint, unzigzag};
-use crate::registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
 /// How deep a value may contain others.
 pub(super) const MAX_DEPTH: usize = 100;

@@ -4,13 +4,14 @@
 
 use std::collections::HashMap;
 
+use strandline_registry::protobuf::wire::{Reader, Value};
+use strandline_registry::protobuf::{Field, FieldType, Found, Scalar};
+
 use super::budget::STEP;
 use super::cells::{Cells, Store};
 use super::protobuf::{DEEP, Input, MAX_DEPTH, WRONG, entry_of, integer, next, time_of, unpack, zero};
 use super::texts::{fraction, hex, moment, number, text};
 use super::{Decoded, MISFIT};
-use crate::registry::protobuf::wire::{Reader, Value};
-use crate::registry::protobuf::{Field, FieldType, Found, Scalar};
 
 /// The values of a message by the numbers of their fields.
 type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
@@ -80,7 +81,7 @@ impl Input<'_> {
         out.push(b'{');
         for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, of(field)?))) {
             self.budget.grow(field.name.len() + STEP)?;
-            crate::arrow::json::raw::put_name(out, &field.name);
+            crate::json::raw::put_name(out, &field.name);
             self.field_json(field, name, values, out, depth)?;
         }
         out.push(b'}');
@@ -140,7 +141,7 @@ impl Input<'_> {
             // The names of JSON are texts, whatever the type of the key.
             let mut name = Vec::new();
             scalar(key, own.unwrap_or(zero(key)), &mut name, 0)?;
-            crate::arrow::json::raw::put_name(out, &String::from_utf8_lossy(&name));
+            crate::json::raw::put_name(out, &String::from_utf8_lossy(&name));
             let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));
             self.json_value(kind, scope, value, out, depth)?;
         }

@@ -3,6 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::DataType;
+use strandline_registry::protobuf::wire::Reader;
+use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scalar};
 
 use super::avro_plan::Targets;
 use super::cells::{Cells, Store};
@@ -10,8 +12,6 @@ use super::protobuf::next;
 use super::protobuf_types::{Special, scalar_type, special};
 use super::types::per_second;
 use super::{Decoded, MISFIT};
-use crate::registry::protobuf::wire::Reader;
-use crate::registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scalar};
 
 /// How a value becomes a cell.
 #[derive(Debug)]

@@ -20,9 +20,9 @@
 use std::collections::HashSet;
 
 use arrow_schema::{DataType, Fields, TimeUnit};
+use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
 use super::types::{Around, field, list, map, names};
-use crate::registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
 const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
 

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use proptest::prelude::*;
+use strandline_registry::SchemaType;
 
 use super::*;
-use crate::registry::SchemaType;
 
 fn parsed(kind: SchemaType, text: &str) -> Parsed {
     Parsed::of(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))

@@ -1,10 +1,10 @@
 //! Single values as JSON, with all their digits.
 
 use arrow_schema::TimeUnit;
+use strandline_common::datetime;
 
 use super::Decoded;
 use super::types::per_second;
-use crate::common::datetime;
 
 /// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
 const MOST_DECIMAL: usize = 1024;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 
-use crate::arrow::schema::Binary;
+use crate::schema::Binary;
 
 /// The largest precision of a decimal with 128 bits.
 pub(super) const MAX_DIGITS: u8 = 38;
@@ -256,7 +256,7 @@ pub(super) fn per_second(unit: TimeUnit) -> i64 {
 
 /// Returns the same type with texts and bytes in this memory layout. The texts of dictionaries stay as they are, and there
 /// are no views within lists, maps and structs, because pandas cannot use them.
-pub(in crate::arrow) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
+pub(crate) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
     let within = if binary == Binary::View { Binary::Small } else { binary };
     let inner = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(laid_out(field.data_type(), within)));
     match kind {

@@ -18,22 +18,22 @@
 
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
+use strandline_client::ClientError;
+use strandline_registry::avro::{AvroSchema, Name};
+use strandline_registry::client::{Latest, RegistryClient};
+use strandline_registry::difference::Roles;
+use strandline_registry::framing::put_prefix;
+use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::write_avro::{Cell, Compiler, Misfit, Write};
 use super::write_cells::{bytes, is_null, widest};
 use super::write_schema::{changed, made};
 use super::{WritesRows, check_registers};
-use crate::arrow::SendError;
-use crate::client::ClientError;
-use crate::registry::avro::{AvroSchema, Name};
-use crate::registry::client::{Latest, RegistryClient};
-use crate::registry::difference::Roles;
-use crate::registry::framing::put_prefix;
-use crate::registry::{Definition, Parsed, SchemaType};
+use crate::SendError;
 
 /// How rows become Avro values.
 #[derive(Debug)]
-pub(in crate::arrow) struct AvroRecipe {
+pub(crate) struct AvroRecipe {
     /// The indexes of the columns in the table.
     columns: Vec<usize>,
     /// The id in front of each value.
@@ -51,7 +51,7 @@ impl AvroRecipe {
     ///
     /// # Errors
     /// [`SendError::Registry`]; [`SendError::Invalid`] for a column that Avro cannot have.
-    pub(in crate::arrow) async fn register(
+    pub(crate) async fn register(
         registry: &RegistryClient,
         topic: &str,
         columns: &[(usize, &Field)],

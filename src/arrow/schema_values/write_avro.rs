@@ -6,16 +6,16 @@ use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use serde_json::Value;
+use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
+use strandline_registry::definition::guid_bytes;
+use strandline_registry::protobuf::wire::{put_varint, zigzag};
 
 use super::Written;
 use super::avro_types::{branch_names, branches};
 use super::logical::Logical;
 use super::texts::nanos;
 use super::write_cells::{bytes, decimal, double, float, integer, is_null, item_of, pair_of, within};
-use crate::arrow::plan::flat;
-use crate::registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
-use crate::registry::definition::guid_bytes;
-use crate::registry::protobuf::wire::{put_varint, zigzag};
+use crate::plan::flat;
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MOST_DEFAULT: usize = 500;

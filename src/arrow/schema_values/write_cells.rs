@@ -12,7 +12,7 @@ use arrow_buffer::i256;
 use arrow_schema::{DataType, Field, FieldRef};
 
 use super::types::with_children;
-use crate::arrow::plan::flat;
+use crate::plan::flat;
 
 /// Returns the field of the items, if a type is a list.
 pub(super) fn item_of(kind: &DataType) -> Option<&FieldRef> {

@@ -18,19 +18,19 @@ use std::sync::Arc;
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Map, Value, json};
+use strandline_registry::client::RegistryClient;
+use strandline_registry::difference::Roles;
+use strandline_registry::framing::put_prefix;
+use strandline_registry::json::validate::Validator;
+use strandline_registry::json::{JsonSchema, Node};
+use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::check_registers;
 use super::json::{EXACT, exact_name};
 use super::write::record_name;
-use crate::arrow::SendError;
-use crate::arrow::encoders::JSON;
-use crate::arrow::json::raw;
-use crate::registry::client::RegistryClient;
-use crate::registry::difference::Roles;
-use crate::registry::framing::put_prefix;
-use crate::registry::json::validate::Validator;
-use crate::registry::json::{JsonSchema, Node};
-use crate::registry::{Definition, Parsed, SchemaType};
+use crate::SendError;
+use crate::encoders::JSON;
+use crate::json::raw;
 
 /// How many parts of a schema are looked at for one value, by references and choices.
 const MOST_PARTS: usize = 1000;
@@ -40,7 +40,7 @@ const MOST_PARTS: usize = 1000;
 ///
 /// # Errors
 /// [`SendError::Registry`]; [`SendError::Invalid`] if no schema fits and none may be registered.
-pub(in crate::arrow) async fn prefix(
+pub(crate) async fn prefix(
     registry: &RegistryClient,
     topic: &str,
     columns: &[&Field],
@@ -167,13 +167,13 @@ fn changed(schema: &Value, changes: &[Change]) -> Value {
 }
 
 /// Checks rows against a schema.
-pub(in crate::arrow) struct Checker<'a> {
+pub(crate) struct Checker<'a> {
     schema: &'a JsonSchema,
     validator: Validator<'a>,
 }
 
 impl<'a> Checker<'a> {
-    pub(in crate::arrow) fn new(schema: &'a Parsed) -> Option<Checker<'a>> {
+    pub(crate) fn new(schema: &'a Parsed) -> Option<Checker<'a>> {
         let Parsed::Json(schema) = schema else { return None };
         Some(Checker { schema, validator: Validator::new(schema) })
     }
@@ -182,7 +182,7 @@ impl<'a> Checker<'a> {
     ///
     /// # Errors
     /// The condition that it breaks.
-    pub(in crate::arrow) fn check(&mut self, buffer: &mut Vec<u8>, start: usize) -> Result<(), String> {
+    pub(crate) fn check(&mut self, buffer: &mut Vec<u8>, start: usize) -> Result<(), String> {
         let root = self.schema.root();
         let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).map_err(|error| error.to_string());
         if self.validator.check(root, &parse(&buffer[start..])?).is_ok() {
@@ -227,11 +227,11 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
     json!({"type": "object", "properties": properties, "additionalProperties": false})
 }
 
-/// Returns the schema of a column's values, as the encoders of [`crate::arrow::objects`] write them.
+/// Returns the schema of a column's values, as the encoders of [`crate::objects`] write them.
 fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
     if let Some(name) =
-        exact_name(&crate::arrow::plan::flat(column.data_type())).filter(|_| column.extension_type_name().is_none())
+        exact_name(&crate::plan::flat(column.data_type())).filter(|_| column.extension_type_name().is_none())
     {
         schema[EXACT] = name.into();
     }

@@ -16,6 +16,12 @@
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field, TimeUnit};
+use strandline_client::ClientError;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::framing::put_prefix;
+use strandline_registry::protobuf::wire::{put_bytes, put_number, put_varint, zigzag};
+use strandline_registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
+use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::protobuf_types::{Special, scalar_type, special};
 use super::texts::nanos;
@@ -23,18 +29,12 @@ use super::write::record_name;
 use super::write_cells::{bytes, double, float, integer, is_null, item_of, pair_of, widest, within};
 use super::write_protobuf_schema::{Columns, candidates, extended, named};
 use super::{WritesRows, Written, check_registers};
-use crate::arrow::SendError;
-use crate::arrow::plan::flat;
-use crate::client::ClientError;
-use crate::registry::client::RegistryClient;
-use crate::registry::framing::put_prefix;
-use crate::registry::protobuf::wire::{put_bytes, put_number, put_varint, zigzag};
-use crate::registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
-use crate::registry::{Definition, Parsed, SchemaType};
+use crate::SendError;
+use crate::plan::flat;
 
 /// How rows become messages.
 #[derive(Debug)]
-pub(in crate::arrow) struct ProtobufRecipe {
+pub(crate) struct ProtobufRecipe {
     columns: Vec<usize>,
     /// The id in front of each value, with the index of the message.
     prefix: Vec<u8>,
@@ -82,7 +82,7 @@ impl ProtobufRecipe {
     ///
     /// # Errors
     /// [`SendError::Registry`]; [`SendError::Invalid`] for a column that Protobuf cannot have.
-    pub(in crate::arrow) async fn register(
+    pub(crate) async fn register(
         registry: &RegistryClient,
         topic: &str,
         columns: &[(usize, &Field)],

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use arrow_schema::{DataType, Fields};
+use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
+use strandline_registry::protobuf::names::full;
+use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
 use super::protobuf_types::special;
 use super::write_cells::{item_of, pair_of};
-use crate::arrow::plan::flat;
-use crate::registry::protobuf::file::{Constant, Import, ProtoOption};
-use crate::registry::protobuf::names::full;
-use crate::registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
+use crate::plan::flat;
 
 /// The names and types of a frame's columns, or of a struct's fields.
 pub(super) type Columns<'a> = [(&'a str, &'a DataType)];

@@ -2,10 +2,10 @@
 
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde_json::{Value, json};
+use strandline_registry::avro::{AvroSchema, Name};
 
 use super::write_avro::Change;
-use crate::arrow::plan::flat;
-use crate::registry::avro::{AvroSchema, Name};
+use crate::plan::flat;
 
 /// Returns the text of a schema with these changes. Everything else stays as it is.
 pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {

@@ -10,8 +10,8 @@ use arrow_array::{
 use arrow_schema::Fields;
 
 use super::*;
-use crate::arrow::encode::Rows;
-use crate::arrow::plan::{Made, Placed};
+use crate::encode::Rows;
+use crate::plan::{Made, Placed};
 
 /// The headers of a record.
 type Pairs = Vec<(String, Option<Vec<u8>>)>;

@@ -8,12 +8,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::common::principal::Principal;
-use crate::config::{Values, broker as key};
-use crate::controller::Controller;
-use crate::metadata::Image;
-use crate::metadata::acls::Decision;
-use crate::protocol::acl::{Operation, ResourceKind};
+use strandline_common::principal::Principal;
+use strandline_config::{Values, broker as key};
+use strandline_controller::Controller;
+use strandline_metadata::Image;
+use strandline_metadata::acls::Decision;
+use strandline_protocol::acl::{Operation, ResourceKind};
 
 /// A resource with its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,33 +10,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::token_bucket::TokenBucket;
+use strandline_config::{Values, broker as key};
+use strandline_metadata::Refusal;
+use strandline_metadata::quotas::{CLIENT_ID, CONTROLLER_MUTATION_RATE, USER};
+use strandline_protocol::ErrorCode;
 
-use crate::broker::access::Access;
-use crate::broker::{Connection, Listener};
-use crate::common::token_bucket::TokenBucket;
-use crate::config::{Values, broker as key};
-use crate::metadata::Refusal;
-use crate::metadata::quotas::{CLIENT_ID, CONTROLLER_MUTATION_RATE, USER};
-use crate::protocol::ErrorCode;
+use crate::access::Access;
+use crate::{Connection, Listener};
 
 /// The clients that share a bucket: the key of the quota, and the user and client id if the entity has them.
 type Sharers = (&'static str, Option<String>, Option<String>);
 
 /// The number of buckets from which the full ones are dropped.
-pub(in crate::broker) const MANY: usize = 1000;
+pub(crate) const MANY: usize = 1000;
 
 /// How many seconds' worth of its limit a client may use at once after a quiet time: as long as Apache Kafka measures
 /// a rate.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::broker) struct Bursts {
+pub(crate) struct Bursts {
     /// For bytes, connections and thread time (`quota.window.*`).
-    pub(in crate::broker) traffic: f64,
+    pub(crate) traffic: f64,
     /// For partitions that are created or deleted (`controller.quota.window.*`).
     mutations: f64,
 }
 
 impl Bursts {
-    pub(in crate::broker) fn of(values: &Values) -> Bursts {
+    pub(crate) fn of(values: &Values) -> Bursts {
         let seconds = |number: i32, size: i32| f64::from(number.max(1)) * f64::from(size);
         Bursts {
             // Kafka's window that is being filled does not count here.
@@ -54,7 +54,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The limit of a client, in bytes, partitions or percent of a thread per second.
 #[derive(Debug, Clone)]
-pub(in crate::broker) struct ClientLimit {
+pub(crate) struct ClientLimit {
     sharers: Sharers,
     rate: f64,
     /// How many seconds' worth may be used at once.
@@ -63,7 +63,7 @@ pub(in crate::broker) struct ClientLimit {
 
 impl ClientLimit {
     /// Returns how many bytes may be sent at once after a quiet time.
-    pub(in crate::broker) fn burst(&self) -> usize {
+    pub(crate) fn burst(&self) -> usize {
         // Larger numbers become the largest one.
         (self.rate * self.burst) as usize
     }
@@ -71,7 +71,7 @@ impl ClientLimit {
 
 /// What the clients with a quota have used.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct ClientQuotas {
+pub(crate) struct ClientQuotas {
     buckets: Mutex<HashMap<Sharers, TokenBucket>>,
 }
 
@@ -140,12 +140,12 @@ impl MutationQuota {
 
 impl Access {
     /// Returns whether any client has a quota.
-    pub(in crate::broker) fn has_quotas(&self) -> bool {
+    pub(crate) fn has_quotas(&self) -> bool {
         self.metadata.read(|image| !image.quotas().is_empty())
     }
 
     /// Returns the limit that the quota `key` sets for a client, if any.
-    pub(in crate::broker) fn client_limit(
+    pub(crate) fn client_limit(
         &self,
         key: &'static str,
         connection: &Connection,
@@ -165,7 +165,7 @@ impl Access {
     }
 
     /// Counts `bytes` against the quota `key` of a client. Returns for how long it must pause.
-    pub(in crate::broker) fn count_bytes(
+    pub(crate) fn count_bytes(
         &self,
         key: &'static str,
         connection: &Connection,
@@ -184,20 +184,20 @@ impl Access {
     ///
     /// # Errors
     /// For how long the client must pause before it may have them.
-    pub(in crate::broker) fn allow_bytes(&self, limit: &ClientLimit, bytes: usize) -> Result<(), Duration> {
+    pub(crate) fn allow_bytes(&self, limit: &ClientLimit, bytes: usize) -> Result<(), Duration> {
         let now = self.node.socket_clock.monotonic();
         self.client_quotas.with(limit, now, |bucket| bucket.try_spend(bytes as f64, now))
     }
 
     /// Counts the time for which a request kept a thread busy. Returns for how long its client must pause.
-    pub(in crate::broker) fn count_time(&self, limit: &ClientLimit, time: Duration) -> Duration {
+    pub(crate) fn count_time(&self, limit: &ClientLimit, time: Duration) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let percent = time.as_secs_f64() * 100.0;
         self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(LONGEST_PAUSE)
     }
 
     /// Returns the quota for the partitions that a request creates or deletes. Brokers have none.
-    pub(in crate::broker) fn mutation_quota(
+    pub(crate) fn mutation_quota(
         &self,
         connection: &Connection,
         client_id: &str,

@@ -12,25 +12,25 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::token_bucket::TokenBucket;
+use strandline_config::broker as key;
 
-use crate::broker::access::Access;
-use crate::broker::access::client_quotas::MANY;
-use crate::common::token_bucket::TokenBucket;
-use crate::config::broker as key;
+use crate::access::Access;
+use crate::access::client_quotas::MANY;
 
 /// The longest pause because of a connection.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The connections that were opened.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct ConnectionQuotas {
+pub(crate) struct ConnectionQuotas {
     all: Mutex<Option<TokenBucket>>,
     by_address: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
 impl Access {
     /// Counts a new connection of a client. Returns for how long its listener must pause before it accepts the next one.
-    pub(crate) fn count_connection(&self) -> Duration {
+    pub fn count_connection(&self) -> Duration {
         let rate = self.node.values().get(key::MAX_CONNECTION_CREATION_RATE);
         if rate == i32::MAX {
             return Duration::ZERO;
@@ -44,7 +44,7 @@ impl Access {
 
     /// Counts a new connection from `address`. If the address opens too many, returns for how long the connection must
     /// be held until it is closed.
-    pub(crate) fn refuse_connection(&self, address: IpAddr) -> Option<Duration> {
+    pub fn refuse_connection(&self, address: IpAddr) -> Option<Duration> {
         let rate = self.metadata.read(|image| image.quotas().connection_rate(address))?;
         let now = self.node.socket_clock.monotonic();
         let mut by_address = self.connection_quotas.by_address.lock();

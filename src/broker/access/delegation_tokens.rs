@@ -7,25 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_config::security as key;
+use strandline_metadata::delegation_tokens::DelegationToken;
+use strandline_metadata::plan::{self, NewToken, TokenRules};
+use strandline_metadata::{Image, Refusal};
+use strandline_protocol::ErrorCode;
+use strandline_security::Secret;
+use strandline_security::delegation::{Delegated, TokenKey};
+use strandline_security::sasl::scram::Hash;
 
-use crate::broker::metadata::{ClusterMetadata, ForClient};
-use crate::common::ids::Timestamp;
-use crate::common::principal::Principal;
-use crate::config::security as key;
-use crate::metadata::delegation_tokens::DelegationToken;
-use crate::metadata::plan::{self, NewToken, TokenRules};
-use crate::metadata::{Image, Refusal};
-use crate::protocol::ErrorCode;
-use crate::security::Secret;
-use crate::security::delegation::{Delegated, TokenKey};
-use crate::security::sasl::scram::Hash;
+use crate::metadata::{ClusterMetadata, ForClient};
 
 impl ClusterMetadata {
     /// Returns the configuration of delegation tokens.
     ///
     /// # Errors
     /// DELEGATION_TOKEN_AUTH_DISABLED without `delegation.token.secret.key`.
-    pub(in crate::broker) fn token_rules(&self) -> Result<TokenRules, Refusal> {
+    pub(crate) fn token_rules(&self) -> Result<TokenRules, Refusal> {
         let values = self.node.values();
         let key = values.get(key::DELEGATION_TOKEN_SECRET_KEY).and_then(|secret| TokenKey::new(&Secret::new(secret)));
         let key = key.ok_or_else(|| {
@@ -39,7 +39,7 @@ impl ClusterMetadata {
     }
 
     /// Returns a token for a login; `None` if there is no such token, or it has expired.
-    pub(in crate::broker) fn token_for_login(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated> {
+    pub(crate) fn token_for_login(&self, hash: Hash, id: &str, now: Timestamp) -> Option<Delegated> {
         let rules = self.token_rules().ok()?;
         let token = self.read(|image| image.delegation_tokens().get(id).cloned());
         let token = token.filter(|token| !token.is_expired(now))?;
@@ -48,7 +48,7 @@ impl ClusterMetadata {
     }
 
     /// Creates a token, and returns it with its HMAC.
-    pub(in crate::broker) async fn create_token(&self, new_token: NewToken) -> ForClient<(DelegationToken, Vec<u8>)> {
+    pub(crate) async fn create_token(&self, new_token: NewToken) -> ForClient<(DelegationToken, Vec<u8>)> {
         let rules = match plan::check_renewers(&new_token.renewers).and_then(|()| self.token_rules()) {
             Ok(rules) => rules,
             Err(refusal) => return Ok(Err(refusal)),
@@ -60,31 +60,21 @@ impl ClusterMetadata {
     }
 
     /// Renews a token, and returns when it expires.
-    pub(in crate::broker) async fn renew_token(
-        &self,
-        hmac: Bytes,
-        client: Arc<Principal>,
-        period: i64,
-    ) -> ForClient<Timestamp> {
+    pub(crate) async fn renew_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
         let decide = move |image: &Image| plan::renew_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
 
     /// Lets a token expire, or deletes it, and returns when it expires.
-    pub(in crate::broker) async fn expire_token(
-        &self,
-        hmac: Bytes,
-        client: Arc<Principal>,
-        period: i64,
-    ) -> ForClient<Timestamp> {
+    pub(crate) async fn expire_token(&self, hmac: Bytes, client: Arc<Principal>, period: i64) -> ForClient<Timestamp> {
         let (rules, now) = (self.token_rules(), self.node.clock.now());
         let decide = move |image: &Image| plan::expire_token(image, &rules?, &hmac, &client, period, now);
         self.change_for_client(decide, false).await
     }
 
     /// Deletes expired tokens periodically, as a duty of the active controller.
-    pub(in crate::broker) async fn remove_expired_tokens(&self) {
+    pub(crate) async fn remove_expired_tokens(&self) {
         if self.token_rules().is_err() {
             return;
         }

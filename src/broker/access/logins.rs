@@ -6,20 +6,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_metadata::Image;
+use strandline_metadata::plan::{self, ScramChange, ScramResults};
+use strandline_protocol::{ApiKey, Frame};
+use strandline_security::authorization;
+use strandline_security::delegation::Delegated;
+use strandline_security::listener::Logins;
+use strandline_security::sasl::scram::{Credential, Hash};
+use strandline_security::session::{self, Credentials, Progress, Session};
 
-use crate::broker::access::Access;
-use crate::broker::metadata::{ClusterMetadata, ForClient};
-use crate::broker::{Connection, Reply, ReplyFuture};
-use crate::common::ids::Timestamp;
-use crate::common::principal::Principal;
-use crate::metadata::Image;
-use crate::metadata::plan::{self, ScramChange, ScramResults};
-use crate::protocol::{ApiKey, Frame};
-use crate::security::authorization;
-use crate::security::delegation::Delegated;
-use crate::security::listener::Logins;
-use crate::security::sasl::scram::{Credential, Hash};
-use crate::security::session::{self, Credentials, Progress, Session};
+use crate::access::Access;
+use crate::metadata::{ClusterMetadata, ForClient};
+use crate::{Connection, Reply, ReplyFuture};
 
 /// Returns whether an API may be used before a login.
 fn is_of_login(key: i16) -> bool {
@@ -38,14 +38,14 @@ impl Credentials for Access {
 
 impl ClusterMetadata {
     /// Changes the credentials of users for SCRAM, and returns the result for each user.
-    pub(in crate::broker) async fn alter_scram(&self, changes: Vec<ScramChange>) -> ForClient<ScramResults> {
+    pub(crate) async fn alter_scram(&self, changes: Vec<ScramChange>) -> ForClient<ScramResults> {
         self.change_for_client(move |image: &Image| Ok(plan::alter_scram(image, changes)), false).await
     }
 }
 
 impl Access {
     /// Returns the answer to a frame that is not a request that the client may send now.
-    pub(in crate::broker) fn before_login(
+    pub(crate) fn before_login(
         self: &Arc<Self>,
         login: &Session,
         connection: &Arc<Connection>,
@@ -76,7 +76,7 @@ impl Access {
 
     /// Returns the principal of an HTTP request by its `Authorization`; `None` if it is refused, which is returned only
     /// after the delay that slows down guessing.
-    pub(in crate::broker) async fn log_in_over_http(&self, logins: &Arc<Logins>, header: &str) -> Option<Principal> {
+    pub(crate) async fn log_in_over_http(&self, logins: &Arc<Logins>, header: &str) -> Option<Principal> {
         match authorization::log_in(logins, header, self, self.node.clock.now()) {
             Ok(user) => Some(Principal::user(user)),
             Err(cause) => {
@@ -88,7 +88,7 @@ impl Access {
     }
 
     /// Handles a message of a login. Returns a refusal only after the delay that slows down guessing.
-    pub(in crate::broker) async fn log_in(&self, login: &Session, connection: &Connection, message: &[u8]) -> Progress {
+    pub(crate) async fn log_in(&self, login: &Session, connection: &Connection, message: &[u8]) -> Progress {
         let progress = login.respond(message, self, self.node.socket_clock.monotonic(), self.node.clock.now());
         match &progress {
             Progress::LoggedIn { user, is_delegated, .. } => {

@@ -8,8 +8,8 @@ pub(super) mod logins;
 
 use std::sync::Arc;
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::node::Node;
+use crate::metadata::ClusterMetadata;
+use crate::node::Node;
 use authorizer::Authorizer;
 use client_quotas::{Bursts, ClientQuotas};
 use connection_quotas::ConnectionQuotas;
@@ -17,7 +17,7 @@ use connection_quotas::ConnectionQuotas;
 /// The rules for clients. `authorizer` decides about operations, `logins` checks who a client is, `client_quotas`
 /// limits what clients use, and `connection_quotas` how fast they connect.
 #[derive(Debug)]
-pub(crate) struct Access {
+pub struct Access {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     /// `None` allows everything.

@@ -13,18 +13,19 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::coordinators::Transactions;
-use crate::broker::coordinators::topics::TRANSACTIONS;
-use crate::common::ids::TopicPartition;
-use crate::config::broker as key;
-use crate::coordinator::Producer;
-use crate::coordinator::transactions::partitions::JoinRequest;
-use crate::log::{FirstBatch, Guard};
-use crate::protocol::messages::add_partitions_to_txn::{
+use strandline_common::ids::TopicPartition;
+use strandline_config::broker as key;
+use strandline_coordinator::Producer;
+use strandline_coordinator::transactions::partitions::JoinRequest;
+use strandline_log::{FirstBatch, Guard};
+use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
-use crate::protocol::{ErrorCode, Str};
-use crate::replica::Partition;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::Partition;
+
+use crate::coordinators::Transactions;
+use crate::coordinators::topics::TRANSACTIONS;
 
 /// The delay before the coordinator is asked again while the markers of the last transaction are under way.
 const REST: Duration = Duration::from_millis(20);
@@ -33,7 +34,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 
 /// What a client's version of a request expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Joining {
+pub enum Joining {
     /// The client has added the partitions. It does not know TRANSACTION_ABORTABLE.
     VerifiedInOldTerms,
     /// The client has added the partitions.
@@ -44,7 +45,7 @@ pub(crate) enum Joining {
 
 impl Joining {
     /// Returns the error for the client if the coordinator did not confirm a partition.
-    pub(in crate::broker) fn refusal(self, code: ErrorCode) -> ErrorCode {
+    pub fn refusal(self, code: ErrorCode) -> ErrorCode {
         match code {
             // A client may abort and go on after this error.
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
@@ -54,7 +55,7 @@ impl Joining {
     }
 
     /// Returns the error for the client if a batch has no guard because of `code`.
-    pub(in crate::broker) fn produce_refusal(self, code: ErrorCode) -> ErrorCode {
+    pub fn produce_refusal(self, code: ErrorCode) -> ErrorCode {
         match code {
             // Old clients do not retry after these errors.
             ErrorCode::NETWORK_EXCEPTION
@@ -73,7 +74,7 @@ pub(crate) type Guarded = Result<Guard, ErrorCode>;
 impl Transactions {
     /// Verifies or adds the partitions of a produce request. While markers of the last transaction are under way, it waits
     /// for a moment, because a refused request would have to be sent again with all its records.
-    pub(in crate::broker) async fn guard_batches(
+    pub(crate) async fn guard_batches(
         &self,
         transactional_id: &str,
         joining: Joining,
@@ -96,7 +97,7 @@ impl Transactions {
     }
 
     /// Verifies or adds the partition of `__consumer_offsets` that gets the offsets of a transaction.
-    pub(in crate::broker) async fn guard_offsets(
+    pub(crate) async fn guard_offsets(
         &self,
         transactional_id: &str,
         joining: Joining,

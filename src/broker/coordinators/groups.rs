@@ -2,32 +2,33 @@
 
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_coordinator::groups::admin::{GroupProgress, ListedGroup};
+use strandline_coordinator::{GroupShard, Reply, Step, Token, partition_for};
+use strandline_protocol::ErrorCode;
+
 use super::newcomers::Lookups;
 use super::program_topics::ProgramTopics;
 use super::runtime::Runtime;
 use super::share::ShareStates;
 use super::share_groups::ShareGroupCalls;
 use super::topics::OFFSETS;
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::Timestamp;
-use crate::coordinator::groups::admin::{GroupProgress, ListedGroup};
-use crate::coordinator::{GroupShard, Reply, Step, Token, partition_for};
-use crate::protocol::ErrorCode;
+use crate::metadata::ClusterMetadata;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
+use crate::peers::to_controller::ToController;
 
 /// The groups that this broker coordinates.
 #[derive(Debug)]
-pub(in crate::broker) struct Groups {
-    pub(in crate::broker) metadata: Arc<ClusterMetadata>,
+pub(crate) struct Groups {
+    pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ToController>,
     pub(super) runtime: Arc<Runtime<GroupShard>>,
     /// Finds offsets and the states of share groups.
-    pub(in crate::broker) share_calls: Arc<ShareGroupCalls>,
+    pub(crate) share_calls: Arc<ShareGroupCalls>,
     pub(super) lookups: Lookups,
     /// Creates the internal topics of streams applications.
-    pub(in crate::broker) program_topics: Arc<ProgramTopics>,
+    pub(crate) program_topics: Arc<ProgramTopics>,
 }
 
 impl Groups {
@@ -56,7 +57,7 @@ impl Groups {
     ///
     /// # Errors
     /// The coordinator is not here or cannot be loaded, or the broker stops before there is a reply.
-    pub(in crate::broker) async fn ask<T: TryFrom<Reply>>(
+    pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
         ask: impl FnOnce(&mut GroupShard, Token<T>, Timestamp) -> Step,
@@ -69,11 +70,7 @@ impl Groups {
     ///
     /// # Errors
     /// The coordinator is not here or cannot be loaded.
-    pub(in crate::broker) async fn look<R>(
-        &self,
-        group_id: &str,
-        look: impl FnOnce(&GroupShard) -> R,
-    ) -> Result<R, ErrorCode> {
+    pub(crate) async fn look<R>(&self, group_id: &str, look: impl FnOnce(&GroupShard) -> R) -> Result<R, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
         self.runtime.shard(partition).await?.look(look)
     }
@@ -82,11 +79,7 @@ impl Groups {
     ///
     /// # Errors
     /// A partition cannot be loaded.
-    pub(in crate::broker) async fn list(
-        &self,
-        states: &[String],
-        types: &[String],
-    ) -> Result<Vec<ListedGroup>, ErrorCode> {
+    pub(crate) async fn list(&self, states: &[String], types: &[String]) -> Result<Vec<ListedGroup>, ErrorCode> {
         let mut groups = Vec::new();
         for shard in self.runtime.shards_in_use().await? {
             // A partition that has just moved to another broker is listed there.
@@ -96,7 +89,7 @@ impl Groups {
     }
 
     /// Returns the groups of the coordinators that are loaded now, ordered by their ids.
-    pub(in crate::broker) fn progress(&self) -> Vec<GroupProgress> {
+    pub(crate) fn progress(&self) -> Vec<GroupProgress> {
         let shards = self.runtime.loaded();
         // A coordinator that has just ended is reported by the next leader.
         let groups = shards.iter().flat_map(|shard| shard.look(GroupShard::progress).unwrap_or_default());
@@ -109,7 +102,7 @@ impl Groups {
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE if the topic cannot be created now.
-    pub(in crate::broker) async fn partition_of(&self, group_id: &str) -> Result<i32, ErrorCode> {
+    pub(crate) async fn partition_of(&self, group_id: &str) -> Result<i32, ErrorCode> {
         self.to_controller.ensure_internal_topic(&OFFSETS).await?;
         let partitions = self.metadata.read(|image| image.topic(OFFSETS.name).map(|topic| topic.partitions.len()));
         let partitions = partitions.and_then(|count| i32::try_from(count).ok()).unwrap_or(0);

@@ -8,12 +8,11 @@
 //! or grow.
 
 use bytes::Bytes;
-
-use crate::common::ids::{LeaderEpoch, Offset, TopicPartition};
-use crate::coordinator::{Coordinator, Producer};
-use crate::log::LogReader;
-use crate::record::{Batch, BatchError, EndTxnMarker, batches};
-use crate::replica::{FetchError, Partition};
+use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
+use strandline_coordinator::{Coordinator, Producer};
+use strandline_log::LogReader;
+use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
+use strandline_replica::{FetchError, Partition};
 
 /// How many bytes of a partition are read at a time.
 pub(super) const LOAD: usize = 4 << 20;
@@ -22,7 +21,7 @@ pub(super) const MAX_BATCH: usize = 64 << 20;
 
 /// The reason why a shard cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::broker) enum LoadError {
+pub enum LoadError {
     /// Another broker leads the partition, or this one leads it in another epoch.
     #[error("this broker does not lead the partition in epoch {0}")]
     NotLed(LeaderEpoch),
@@ -38,11 +37,7 @@ pub(in crate::broker) enum LoadError {
 }
 
 /// Replays all records of a partition that this broker leads in `epoch`.
-pub(in crate::broker) fn load<C: Coordinator>(
-    partition: &Partition,
-    epoch: LeaderEpoch,
-    machine: &mut C,
-) -> Result<(), LoadError> {
+pub fn load<C: Coordinator>(partition: &Partition, epoch: LeaderEpoch, machine: &mut C) -> Result<(), LoadError> {
     if !partition.is_leader() || partition.leader_epoch() != epoch {
         return Err(LoadError::NotLed(epoch));
     }
@@ -50,11 +45,7 @@ pub(in crate::broker) fn load<C: Coordinator>(
 }
 
 /// Replays the records before `end`.
-pub(in crate::broker) fn replay<C: Coordinator>(
-    partition: &Partition,
-    end: Offset,
-    machine: &mut C,
-) -> Result<(), LoadError> {
+pub fn replay<C: Coordinator>(partition: &Partition, end: Offset, machine: &mut C) -> Result<(), LoadError> {
     replay_log(partition.id(), &partition.log_reader(), end, machine)
 }
 

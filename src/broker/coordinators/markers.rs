@@ -15,29 +15,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_coordinator::transactions::Marker;
+use strandline_coordinator::{TransactionEnd, TransactionEnded};
+use strandline_log::{Admission, Guard, Origin};
+use strandline_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+};
+use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
 use super::Groups;
 use super::shard::marker as marker_batch;
 use super::topics::OFFSETS;
-use crate::broker::node::Node;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::coordinator::transactions::Marker;
-use crate::coordinator::{TransactionEnd, TransactionEnded};
-use crate::log::{Admission, Guard, Origin};
-use crate::protocol::messages::write_txn_markers::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
-};
-use crate::protocol::{ErrorCode, Str};
+use crate::node::Node;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
 
 /// The delay before the leader of a partition is looked up again.
 const REST: Duration = Duration::from_millis(20);
 
 /// Writes markers, here and on other brokers.
 #[derive(Debug)]
-pub(in crate::broker) struct Markers {
+pub(crate) struct Markers {
     pub(super) node: Arc<Node>,
     partitions: Arc<Partitions>,
     groups: Arc<Groups>,
@@ -86,7 +86,7 @@ impl Markers {
     }
 
     /// Appends a marker to a partition that this broker leads, and waits until all in-sync replicas have it.
-    pub(in crate::broker) async fn write(&self, partition: &TopicPartition, end: TransactionEnd) -> ErrorCode {
+    pub(crate) async fn write(&self, partition: &TopicPartition, end: TransactionEnd) -> ErrorCode {
         let written = match partition.topic == OFFSETS.name {
             true => self.end_offsets(partition.partition, end).await,
             false => self.append(partition, end).await,

@@ -19,16 +19,16 @@
 //! [`Runtime`](runtime::Runtime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
 //! request formats.
 
-pub(super) mod first_batches;
+pub mod first_batches;
 mod groups;
-pub(super) mod loading;
+pub mod loading;
 mod markers;
 mod newcomers;
 pub(super) mod producer_ids;
 mod program_topics;
 mod runtime;
-pub(in crate::broker) mod settling;
-pub(super) mod shard;
+pub(crate) mod settling;
+pub mod shard;
 mod share;
 mod share_groups;
 pub(super) mod topics;
@@ -38,19 +38,20 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::sync::Arc;
 
+use strandline_coordinator::Coordinator;
+use strandline_metadata::image::TopicImage;
+
 use self::topics::InternalTopic;
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
 use super::peers::to_controller::ToController;
-use crate::coordinator::Coordinator;
-use crate::metadata::image::TopicImage;
 
 pub(super) use self::groups::Groups;
 pub(super) use self::share::{LoadedState, ShareStates};
 pub(super) use self::transactions::Transactions;
 
 /// Sends the calls of a coordinator to the rest of the cluster.
-pub(super) trait Calls: Coordinator {
+pub trait Calls: Coordinator {
     /// The parts of the broker that the calls need.
     type Caller: Debug + Send + Sync + 'static;
 

@@ -17,9 +17,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_config::broker as key;
 
 use super::Groups;
-use crate::config::broker as key;
 
 /// The delay of a first assignment if no other client is known.
 const QUIET: Duration = Duration::from_millis(5);
@@ -69,12 +69,12 @@ impl Lookups {
 
 impl Groups {
     /// Records that a client has looked up the coordinator of a group.
-    pub(in crate::broker) fn note_lookup(&self, group_id: &str, connection: u64) {
+    pub(crate) fn note_lookup(&self, group_id: &str, connection: u64) {
         self.lookups.note(group_id, connection, self.metadata.node.socket_clock.monotonic());
     }
 
     /// Waits for a moment if a group is forming and others may join it. See the module documentation.
-    pub(in crate::broker) async fn gather_members(&self, group_id: &str) {
+    pub(crate) async fn gather_members(&self, group_id: &str) {
         if self.metadata.node.values().get(key::GROUP_INITIAL_REBALANCE_DELAY_MS) > 0 {
             return;
         }

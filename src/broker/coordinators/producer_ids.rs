@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use strandline_common::ids::ProducerId;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
-use crate::broker::node::Node;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::ProducerId;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+use crate::node::Node;
+use crate::peers::to_controller::ToController;
 
 /// The producer ids that the controller allocated to this broker.
 #[derive(Debug)]
-pub(in crate::broker) struct ProducerIds {
+pub(crate) struct ProducerIds {
     node: Arc<Node>,
     to_controller: Arc<ToController>,
     /// The next id, and the end of the block (exclusive).
@@ -20,12 +20,12 @@ pub(in crate::broker) struct ProducerIds {
 }
 
 impl ProducerIds {
-    pub(in crate::broker) fn new(node: Arc<Node>, to_controller: Arc<ToController>) -> ProducerIds {
+    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ToController>) -> ProducerIds {
         ProducerIds { node, to_controller, block: Mutex::default() }
     }
 
     /// Returns a producer id that was never used.
-    pub(in crate::broker) async fn next(&self) -> Result<ProducerId, ErrorCode> {
+    pub(crate) async fn next(&self) -> Result<ProducerId, ErrorCode> {
         loop {
             if let Some(id) = self.take() {
                 return Ok(id);

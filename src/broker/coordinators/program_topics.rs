@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_metadata::plan::CreateTopic;
+use strandline_protocol::ErrorCode;
 
-use crate::broker::peers::to_controller::ToController;
-use crate::metadata::plan::CreateTopic;
-use crate::protocol::ErrorCode;
+use crate::peers::to_controller::ToController;
 
 /// The topics that are being created, and those that could not be.
 #[derive(Debug)]
-pub(in crate::broker) struct ProgramTopics {
+pub(crate) struct ProgramTopics {
     to_controller: Arc<ToController>,
     attempts: Mutex<BTreeMap<String, Attempt>>,
 }
@@ -32,11 +32,7 @@ impl ProgramTopics {
     }
 
     /// Creates topics, except those whose creation is under way, or has failed within the time `rest`. Returns these failures.
-    pub(in crate::broker) fn create(
-        self: &Arc<Self>,
-        topics: Vec<CreateTopic>,
-        rest: Duration,
-    ) -> Vec<(String, String)> {
+    pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, rest: Duration) -> Vec<(String, String)> {
         let now = self.to_controller.node.socket_clock.monotonic();
         let (mut failures, mut wanted) = (Vec::new(), Vec::new());
         {

@@ -15,17 +15,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use strandline_common::ids::{LeaderEpoch, Timestamp, TopicPartition, Uuid};
+use strandline_coordinator::{Coordinator, ReplyToken, StepOf, Token};
+use strandline_protocol::ErrorCode;
+use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
 use super::Calls;
 use super::loading::{LoadError, load};
 use super::shard::Shard;
 use super::topics::InternalTopic;
-use crate::broker::partitions::Partitions;
-use crate::common::ids::{LeaderEpoch, Timestamp, TopicPartition, Uuid};
-use crate::coordinator::{Coordinator, ReplyToken, StepOf, Token};
-use crate::protocol::ErrorCode;
-use crate::replica::Partition;
+use crate::partitions::Partitions;
 
 /// The coordinators over one internal topic.
 #[derive(Debug)]

@@ -16,21 +16,23 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use strandline_config::Values;
+use strandline_coordinator::records::Record;
+use strandline_coordinator::transactions::{Answer, Call, Marker};
+use strandline_coordinator::{Coordinator, GroupShard, Producer, TransactionEnd, TransactionShard, Transactional};
+use strandline_log::checkpoint::Offsets;
+use strandline_log::fs::SharedFs;
+use strandline_log::{
+    Admission, AppendError, Guard, Handles, Log, LogConfig, LogOptions, LogReader, Origin, StorageError,
+};
+use strandline_metadata::Image;
+use strandline_record::{Batch, BatchError, batches};
+use strandline_replica::FetchError;
 
 use super::loading::{LOAD, LoadError, MAX_BATCH, replay_log};
 use super::shard::{self, BuildError, batch};
 use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
-use crate::common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
-use crate::config::Values;
-use crate::coordinator::records::Record;
-use crate::coordinator::transactions::{Answer, Call, Marker};
-use crate::coordinator::{Coordinator, GroupShard, Producer, TransactionEnd, TransactionShard, Transactional};
-use crate::log::checkpoint::Offsets;
-use crate::log::fs::SharedFs;
-use crate::log::{Admission, AppendError, Guard, Handles, Log, LogConfig, LogOptions, LogReader, Origin, StorageError};
-use crate::metadata::Image;
-use crate::record::{Batch, BatchError, batches};
-use crate::replica::FetchError;
 
 pub use positions::{GroupPositions, write_positions};
 

@@ -21,22 +21,22 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use strandline_common::clock::{SharedClock, Turn};
+use strandline_common::ids::Timestamp;
+use strandline_common::shutdown::Shutdown;
+use strandline_coordinator::machine::Write;
+use strandline_coordinator::{Coordinator, Producer, ReplyToken, StepOf, TransactionEnd, Transactional, WriteId};
+use strandline_log::{Admission, Guard, Origin};
+use strandline_protocol::{EncodeError, ErrorCode};
+use strandline_record::{BatchBuilder, BatchError, BatchOptions, EndTxnMarker, ProducerState};
+use strandline_replica::{Partition, Replication};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::Calls;
-use crate::broker::node::Node;
-use crate::common::clock::{SharedClock, Turn};
-use crate::common::ids::Timestamp;
-use crate::common::shutdown::Shutdown;
-use crate::coordinator::machine::Write;
-use crate::coordinator::{Coordinator, Producer, ReplyToken, StepOf, TransactionEnd, Transactional, WriteId};
-use crate::log::{Admission, Guard, Origin};
-use crate::protocol::{EncodeError, ErrorCode};
-use crate::record::{BatchBuilder, BatchError, BatchOptions, EndTxnMarker, ProducerState};
-use crate::replica::{Partition, Replication};
+use crate::node::Node;
 
 /// A partition and its coordinator.
-pub(in crate::broker) struct Shard<C: Coordinator> {
+pub struct Shard<C: Coordinator> {
     state: Mutex<ShardState<C>>,
     partition: Arc<Partition>,
     /// Begins when the coordinator ends. Its tasks then end, and it writes nothing more.
@@ -62,10 +62,10 @@ struct ShardState<C: Coordinator> {
 }
 
 /// What the tasks of a shard receive.
-pub(in crate::broker) struct Inbox<C: Coordinator> {
+pub struct Inbox<C: Coordinator> {
     /// Writes that wait for replicas.
     pub(super) writes: mpsc::UnboundedReceiver<(WriteId, Option<Replication>)>,
-    pub(in crate::broker) calls: mpsc::UnboundedReceiver<C::Call>,
+    pub calls: mpsc::UnboundedReceiver<C::Call>,
 }
 
 impl<C: Calls> Shard<C> {
@@ -89,11 +89,7 @@ impl<C: Calls> Shard<C> {
 }
 
 impl<C: Coordinator> Shard<C> {
-    pub(in crate::broker) fn new(
-        machine: C,
-        partition: Arc<Partition>,
-        clock: SharedClock,
-    ) -> (Arc<Shard<C>>, Inbox<C>) {
+    pub fn new(machine: C, partition: Arc<Partition>, clock: SharedClock) -> (Arc<Shard<C>>, Inbox<C>) {
         let (written, writes) = mpsc::unbounded_channel();
         let (calls, called) = mpsc::unbounded_channel();
         let state = Mutex::new(ShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
@@ -104,7 +100,7 @@ impl<C: Coordinator> Shard<C> {
     }
 
     /// Sends a request to the coordinator. The receiver fails if the coordinator ends first.
-    pub(in crate::broker) fn ask(
+    pub fn ask(
         &self,
         token: ReplyToken,
         ask: impl FnOnce(&mut C, ReplyToken, Timestamp) -> StepOf<C>,
@@ -125,13 +121,13 @@ impl<C: Coordinator> Shard<C> {
     ///
     /// # Errors
     /// NOT_COORDINATOR if it has ended.
-    pub(in crate::broker) fn look<R>(&self, look: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
+    pub fn look<R>(&self, look: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
         let state = self.state.lock();
         if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(look(&state.machine)) }
     }
 
     /// Runs a step and all that follow from it.
-    pub(in crate::broker) fn step(&self, now: Timestamp, work: impl FnOnce(&mut C, Timestamp) -> StepOf<C>) {
+    pub fn step(&self, now: Timestamp, work: impl FnOnce(&mut C, Timestamp) -> StepOf<C>) {
         self.run(now, |state, now| work(&mut state.machine, now));
     }
 
@@ -366,7 +362,7 @@ fn answer<C: Coordinator>(state: &mut ShardState<C>, token: ReplyToken, reply: C
 }
 
 /// Returns records encoded as one batch.
-pub(in crate::broker) fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, BuildError> {
+pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, BuildError> {
     batch_of(records.iter().map(C::encode), None, now)
 }
 
@@ -393,14 +389,14 @@ fn batch_of(
 }
 
 /// Returns the batch with the marker of a transaction.
-pub(in crate::broker) fn marker(end: &TransactionEnd, now: Timestamp) -> Result<Bytes, BatchError> {
+pub fn marker(end: &TransactionEnd, now: Timestamp) -> Result<Bytes, BatchError> {
     let marker = EndTxnMarker { committed: end.committed, coordinator_epoch: end.coordinator_epoch };
     marker.build(now, end.producer.id, end.producer.epoch)
 }
 
 /// The reason why records cannot be written.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::broker) enum BuildError {
+pub enum BuildError {
     #[error(transparent)]
     Encode(#[from] EncodeError),
     #[error(transparent)]

@@ -7,48 +7,49 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_common::runs::Run;
+use strandline_coordinator::partition_for;
+use strandline_coordinator::share::records::Update;
+use strandline_coordinator::share::shard::{Answer, Call, Changed, ReadState};
+use strandline_coordinator::share::states::{Progress, RecordState, StateBatch};
+use strandline_coordinator::share::{ShareKey, ShareShard};
+use strandline_protocol::messages::delete_share_group_state as delete;
+use strandline_protocol::messages::initialize_share_group_state as initialize;
+use strandline_protocol::messages::read_share_group_state as read;
+use strandline_protocol::messages::read_share_group_state_summary as summary;
+use strandline_protocol::messages::write_share_group_state as write;
+use strandline_protocol::{ErrorCode, Request, Str};
+
 use super::Calls;
 use super::runtime::Runtime;
 use super::topics::SHARE_STATE;
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::{LeaderEpoch, NodeId, Offset};
-use crate::common::runs::Run;
-use crate::coordinator::partition_for;
-use crate::coordinator::share::records::Update;
-use crate::coordinator::share::shard::{Answer, Call, Changed, ReadState};
-use crate::coordinator::share::states::{Progress, RecordState, StateBatch};
-use crate::coordinator::share::{ShareKey, ShareShard};
-use crate::protocol::messages::delete_share_group_state as delete;
-use crate::protocol::messages::initialize_share_group_state as initialize;
-use crate::protocol::messages::read_share_group_state as read;
-use crate::protocol::messages::read_share_group_state_summary as summary;
-use crate::protocol::messages::write_share_group_state as write;
-use crate::protocol::{ErrorCode, Request, Str};
+use crate::metadata::ClusterMetadata;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
+use crate::peers::to_controller::ToController;
 
 /// The first and the longest delay between two attempts.
 const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 /// The state of a share partition for its leader.
 #[derive(Debug, Clone)]
-pub(in crate::broker) struct LoadedState {
-    pub(in crate::broker) state_epoch: i32,
+pub(crate) struct LoadedState {
+    pub(crate) state_epoch: i32,
     /// -1 if the leader decides about it.
-    pub(in crate::broker) start: Offset,
-    pub(in crate::broker) batches: Vec<StateBatch>,
+    pub(crate) start: Offset,
+    pub(crate) batches: Vec<StateBatch>,
 }
 
 /// How far a share partition was read.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::broker) struct StateSummary {
-    pub(in crate::broker) state_epoch: i32,
-    pub(in crate::broker) leader_epoch: LeaderEpoch,
+pub(crate) struct StateSummary {
+    pub(crate) state_epoch: i32,
+    pub(crate) leader_epoch: LeaderEpoch,
     /// -1 if there is no state, or if its start is not decided.
-    pub(in crate::broker) start: Offset,
+    pub(crate) start: Offset,
     /// The number of finished records from the start on; -1 if unknown.
-    pub(in crate::broker) done: i32,
+    pub(crate) done: i32,
 }
 
 /// The parts of the broker that carry out the calls of the share coordinator.
@@ -83,8 +84,8 @@ enum Place {
 
 /// The stored states of share partitions.
 #[derive(Debug)]
-pub(in crate::broker) struct ShareStates {
-    pub(in crate::broker) metadata: Arc<ClusterMetadata>,
+pub(crate) struct ShareStates {
+    pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ToController>,
     others: Arc<OtherBrokers>,
     pub(super) runtime: Arc<Runtime<ShareShard>>,
@@ -108,7 +109,7 @@ impl ShareStates {
     }
 
     /// Returns a number that changes with the configs of groups.
-    pub(in crate::broker) fn config_version(&self) -> u64 {
+    pub(crate) fn config_version(&self) -> u64 {
         self.configs.load(Ordering::Acquire)
     }
 
@@ -117,12 +118,7 @@ impl ShareStates {
     }
 
     /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
-    pub(in crate::broker) async fn initialize(
-        &self,
-        key: &ShareKey,
-        state_epoch: i32,
-        start: Offset,
-    ) -> Result<(), ErrorCode> {
+    pub(crate) async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: Offset) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             Place::Here => self.initialize_here(key.clone(), state_epoch, start).await,
             Place::There(node) => {
@@ -138,7 +134,7 @@ impl ShareStates {
         }
     }
 
-    pub(in crate::broker) async fn initialize_here(
+    pub(crate) async fn initialize_here(
         &self,
         key: ShareKey,
         state_epoch: i32,
@@ -150,11 +146,7 @@ impl ShareStates {
     }
 
     /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
-    pub(in crate::broker) async fn read(
-        &self,
-        key: &ShareKey,
-        leader_epoch: LeaderEpoch,
-    ) -> Result<LoadedState, ErrorCode> {
+    pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
         match self.place(key).await? {
             Place::Here => self.read_here(key.clone(), leader_epoch).await,
             Place::There(node) => {
@@ -177,11 +169,7 @@ impl ShareStates {
         }
     }
 
-    pub(in crate::broker) async fn read_here(
-        &self,
-        key: ShareKey,
-        leader_epoch: LeaderEpoch,
-    ) -> Result<LoadedState, ErrorCode> {
+    pub(crate) async fn read_here(&self, key: ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let ReadState(state) = self.runtime.ask(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
         let state = state?;
@@ -189,12 +177,7 @@ impl ShareStates {
     }
 
     /// Adds changes to a state.
-    pub(in crate::broker) async fn write(
-        &self,
-        key: &ShareKey,
-        state_epoch: i32,
-        update: &Update,
-    ) -> Result<(), ErrorCode> {
+    pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &Update) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             Place::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
             Place::There(node) => {
@@ -222,19 +205,14 @@ impl ShareStates {
         }
     }
 
-    pub(in crate::broker) async fn write_here(
-        &self,
-        key: ShareKey,
-        state_epoch: i32,
-        update: Update,
-    ) -> Result<(), ErrorCode> {
+    pub(crate) async fn write_here(&self, key: ShareKey, state_epoch: i32, update: Update) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let ask = |shard: &mut ShareShard, token, now| shard.change(token, key, state_epoch, update, now);
         self.runtime.ask(index, ask).await.and_then(|Changed(result)| result)
     }
 
     /// Deletes a state.
-    pub(in crate::broker) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
+    pub(crate) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             Place::Here => self.delete_here(key.clone()).await,
             Place::There(node) => {
@@ -248,14 +226,14 @@ impl ShareStates {
         }
     }
 
-    pub(in crate::broker) async fn delete_here(&self, key: ShareKey) -> Result<(), ErrorCode> {
+    pub(crate) async fn delete_here(&self, key: ShareKey) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let Changed(result) = self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
         result
     }
 
     /// Returns how far a share partition was read.
-    pub(in crate::broker) async fn summary(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
+    pub(crate) async fn summary(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
         match self.place(key).await? {
             Place::Here => self.summary_here(key).await,
             Place::There(node) => {
@@ -276,7 +254,7 @@ impl ShareStates {
         }
     }
 
-    pub(in crate::broker) async fn summary_here(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
+    pub(crate) async fn summary_here(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
         let index = index_of(&self.metadata, key)?;
         let none = StateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
         self.runtime.shard(index).await?.look(|shard| {
@@ -293,7 +271,7 @@ impl ShareStates {
     ///
     /// # Errors
     /// The answer of the coordinator, or the last error.
-    pub(in crate::broker) async fn until_done<T, F: Future<Output = Result<T, ErrorCode>>>(
+    pub(crate) async fn until_done<T, F: Future<Output = Result<T, ErrorCode>>>(
         &self,
         attempts: usize,
         mut request: impl FnMut() -> F,

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::{Offset, Timestamp, Uuid};
+use strandline_config::share;
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::share::states::Beginning;
+use strandline_coordinator::groups::share::{ShareAnswer, ShareCall};
+use strandline_coordinator::share::ShareKey;
+use strandline_metadata::plan;
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::Calls;
 use super::share::ShareStates;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::common::ids::{Offset, Timestamp, Uuid};
-use crate::config::share;
-use crate::coordinator::GroupShard;
-use crate::coordinator::groups::share::states::Beginning;
-use crate::coordinator::groups::share::{ShareAnswer, ShareCall};
-use crate::coordinator::share::ShareKey;
-use crate::metadata::plan;
-use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::protocol::{ErrorCode, Str};
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
 
 /// The timestamps that stand for the ends of a log.
 const LATEST: Timestamp = -1;
@@ -28,7 +29,7 @@ const ATTEMPTS: usize = 10;
 
 /// The parts of the broker that carry out the calls of the coordinator.
 #[derive(Debug)]
-pub(in crate::broker) struct ShareGroupCalls {
+pub struct ShareGroupCalls {
     pub(super) states: Arc<ShareStates>,
     pub(super) partitions: Arc<Partitions>,
     pub(super) others: Arc<OtherBrokers>,
@@ -91,7 +92,7 @@ impl ShareGroupCalls {
     }
 
     /// Returns the offset that `share.auto.offset.reset` determines.
-    pub(in crate::broker) async fn first_offset(&self, key: &ShareKey) -> Result<Offset, ErrorCode> {
+    pub(crate) async fn first_offset(&self, key: &ShareKey) -> Result<Offset, ErrorCode> {
         let values = self.partitions.metadata.read(|image| {
             plan::group_values(image, &self.partitions.node.values(), &key.group_id).get(share::AUTO_OFFSET_RESET)
         });
@@ -111,7 +112,7 @@ impl ShareGroupCalls {
     }
 
     /// Asks the leader of a partition for an offset.
-    pub(in crate::broker) async fn offset_at(
+    pub(crate) async fn offset_at(
         &self,
         topic_id: Uuid,
         index: i32,

@@ -5,26 +5,26 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::clock::ManualClock;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::shutdown::Shutdown;
+use strandline_config::Values;
+use strandline_coordinator::groups::classic::join::JoinRequest;
+use strandline_coordinator::groups::classic::member::Protocol;
+use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
+use strandline_coordinator::records::RecordError;
+use strandline_coordinator::{GroupConfig, GroupShard, Producer, Reply, ReplyToken, StepOf, Token, WriteId};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::{Handles, LogConfig, LogDir};
+use strandline_metadata::Image;
+use strandline_protocol::{EncodeError, ErrorCode};
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
 use tokio::sync::Notify;
 
 use super::loading::{LoadError, load};
 use super::shard::Shard;
 use super::topics::OFFSETS;
 use super::*;
-use crate::common::clock::ManualClock;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
-use crate::common::shutdown::Shutdown;
-use crate::config::Values;
-use crate::coordinator::groups::classic::join::JoinRequest;
-use crate::coordinator::groups::classic::member::Protocol;
-use crate::coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
-use crate::coordinator::records::RecordError;
-use crate::coordinator::{GroupConfig, GroupShard, Producer, Reply, ReplyToken, StepOf, Token, WriteId};
-use crate::log::fs::memory::MemoryFs;
-use crate::log::{Handles, LogConfig, LogDir};
-use crate::metadata::Image;
-use crate::protocol::{EncodeError, ErrorCode};
-use crate::replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
 
 const NOW: Timestamp = 1_700_000_000_000;
 
@@ -53,7 +53,7 @@ fn partition() -> Arc<Partition> {
 
 fn groups() -> GroupShard {
     let none: [(&str, &str); 0] = [];
-    GroupShard::new(GroupConfig::new(&crate::config::Values::broker(none).unwrap().0))
+    GroupShard::new(GroupConfig::new(&strandline_config::Values::broker(none).unwrap().0))
 }
 
 fn commit(offset: Offset) -> CommitRequest {

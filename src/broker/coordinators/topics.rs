@@ -17,17 +17,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::peers::to_controller::ToController;
-use crate::broker::schemas::SCHEMAS;
-use crate::common::ids::NodeId;
-use crate::config::alter::Alteration;
-use crate::config::{Values, broker as key, share};
-use crate::controller::Applied;
-use crate::coordinator::partition_for;
-use crate::metadata::plan::{self, CreateTopic};
-use crate::metadata::{Image, MetadataRecord, Refusal, ResourceType};
-use crate::protocol::{ErrorCode, Str};
+use strandline_common::ids::NodeId;
+use strandline_config::alter::Alteration;
+use strandline_config::{Values, broker as key, share};
+use strandline_controller::Applied;
+use strandline_coordinator::partition_for;
+use strandline_metadata::plan::{self, CreateTopic};
+use strandline_metadata::{Image, MetadataRecord, Refusal, ResourceType};
+use strandline_protocol::{ErrorCode, Str};
+
+use crate::metadata::ClusterMetadata;
+use crate::peers::to_controller::ToController;
+use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// How long after this broker has joined the other brokers of its cluster are expected to register.
@@ -37,16 +38,16 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// An internal topic and its settings.
 #[derive(Debug)]
-pub(in crate::broker) struct InternalTopic {
-    pub(in crate::broker) name: &'static str,
+pub(crate) struct InternalTopic {
+    pub(crate) name: &'static str,
     /// The key type of this topic's coordinators in FindCoordinator requests.
-    pub(in crate::broker) key_type: i8,
-    pub(in crate::broker) partitions: fn(&Values) -> i32,
-    pub(in crate::broker) replication_factor: fn(&Values) -> i16,
-    pub(in crate::broker) min_in_sync: Option<fn(&Values) -> i32>,
-    pub(in crate::broker) configs: fn(&Values) -> Vec<(&'static str, String)>,
+    pub(crate) key_type: i8,
+    pub(crate) partitions: fn(&Values) -> i32,
+    pub(crate) replication_factor: fn(&Values) -> i16,
+    pub(crate) min_in_sync: Option<fn(&Values) -> i32>,
+    pub(crate) configs: fn(&Values) -> Vec<(&'static str, String)>,
     /// How long a write may wait until it is replicated.
-    pub(in crate::broker) write_timeout: fn(&Values) -> Duration,
+    pub(crate) write_timeout: fn(&Values) -> Duration,
 }
 
 /// Returns the `segment.bytes` of an internal topic. Its broker key allows smaller values than any topic may have.
@@ -59,7 +60,7 @@ fn segment_bytes(configured: i64) -> String {
 }
 
 /// The topic that stores groups and their offsets.
-pub(in crate::broker) const OFFSETS: InternalTopic = InternalTopic {
+pub(crate) const OFFSETS: InternalTopic = InternalTopic {
     name: "__consumer_offsets",
     key_type: 0,
     partitions: |values| values.get(key::OFFSETS_TOPIC_NUM_PARTITIONS),
@@ -76,7 +77,7 @@ pub(in crate::broker) const OFFSETS: InternalTopic = InternalTopic {
 };
 
 /// The topic that stores transactions.
-pub(in crate::broker) const TRANSACTIONS: InternalTopic = InternalTopic {
+pub(crate) const TRANSACTIONS: InternalTopic = InternalTopic {
     name: "__transaction_state",
     key_type: 1,
     partitions: |values| values.get(key::TRANSACTION_STATE_LOG_NUM_PARTITIONS),
@@ -94,7 +95,7 @@ pub(in crate::broker) const TRANSACTIONS: InternalTopic = InternalTopic {
 };
 
 /// The topic that stores the state of share groups.
-pub(in crate::broker) const SHARE_STATE: InternalTopic = InternalTopic {
+pub(crate) const SHARE_STATE: InternalTopic = InternalTopic {
     name: "__share_group_state",
     key_type: 2,
     partitions: |values| values.get(share::STATE_TOPIC_NUM_PARTITIONS),
@@ -119,18 +120,18 @@ fn millis(millis: i64) -> Duration {
 
 impl InternalTopic {
     /// Returns the internal topic of this name.
-    pub(in crate::broker) fn named(name: &str) -> Option<&'static InternalTopic> {
+    pub(crate) fn named(name: &str) -> Option<&'static InternalTopic> {
         ALL.into_iter().find(|topic| topic.name == name)
     }
 
     /// Returns the internal topic for a key type of FindCoordinator.
-    pub(in crate::broker) fn with_key_type(key_type: i8) -> Option<&'static InternalTopic> {
+    pub(crate) fn with_key_type(key_type: i8) -> Option<&'static InternalTopic> {
         ALL.into_iter().find(|topic| topic.key_type == key_type)
     }
 
     /// Fills in the settings that a request to create the topic leaves out. `brokers` is the number of brokers that may
     /// have replicas.
-    pub(in crate::broker) fn complete(&self, topic: &mut CreateTopic, values: &Values, brokers: usize) {
+    pub(crate) fn complete(&self, topic: &mut CreateTopic, values: &Values, brokers: usize) {
         if topic.assignments.is_empty() {
             if topic.partitions == -1 {
                 topic.partitions = (self.partitions)(values);
@@ -172,7 +173,7 @@ impl InternalTopic {
 }
 
 /// Returns how many brokers can have replicas of a new topic, including those that are down.
-pub(in crate::broker) fn registered_brokers(image: &Image) -> usize {
+pub(crate) fn registered_brokers(image: &Image) -> usize {
     image.brokers().count()
 }
 
@@ -181,7 +182,7 @@ impl ToController {
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE if it cannot be created now. Clients retry after this error.
-    pub(in crate::broker) async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<(), ErrorCode> {
+    pub(crate) async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<(), ErrorCode> {
         if self.metadata.read(|image| image.topic(topic.name).is_some()) {
             return Ok(());
         }
@@ -219,7 +220,7 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE if no broker leads the key's partition now.
-    pub(in crate::broker) fn coordinator_of(
+    pub(crate) fn coordinator_of(
         &self,
         topic: &InternalTopic,
         key: &str,
@@ -248,7 +249,7 @@ impl ClusterMetadata {
 
     /// Adds missing replicas of internal topics whenever a broker becomes available that can have them. Runs on the
     /// active controller.
-    pub(in crate::broker) async fn complete_internal_topics(&self) {
+    pub(crate) async fn complete_internal_topics(&self) {
         let mut news = self.controller.subscribe();
         while let Some(applied) = news.recv().await {
             let mut concerns = brings_broker(&applied);

@@ -4,21 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_coordinator::transactions::admin::{ListedTransaction, TransactionFilter};
+use strandline_coordinator::transactions::partitions::{JoinReply, JoinRequest};
+use strandline_coordinator::transactions::{Answer, Call, Reply, Settled, Step};
+use strandline_coordinator::{Token, TransactionShard, partition_for};
+use strandline_protocol::ErrorCode;
+
 use super::markers::Markers;
 use super::runtime::Runtime;
 use super::topics::TRANSACTIONS;
 use super::{Calls, Groups};
-use crate::broker::coordinators::producer_ids::ProducerIds;
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::{Timestamp, TopicPartition};
-use crate::coordinator::transactions::admin::{ListedTransaction, TransactionFilter};
-use crate::coordinator::transactions::partitions::{JoinReply, JoinRequest};
-use crate::coordinator::transactions::{Answer, Call, Reply, Settled, Step};
-use crate::coordinator::{Token, TransactionShard, partition_for};
-use crate::protocol::ErrorCode;
+use crate::coordinators::producer_ids::ProducerIds;
+use crate::metadata::ClusterMetadata;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
+use crate::peers::to_controller::ToController;
 
 /// How long the coordinator waits before it writes the end of a transaction again.
 const REST: Duration = Duration::from_millis(100);
@@ -28,7 +29,7 @@ const LONGEST_WAIT_FOR_MARKERS: Duration = Duration::from_millis(500);
 
 /// The parts of the broker that carry out the calls of the coordinator.
 #[derive(Debug)]
-pub(in crate::broker) struct TransactionCalls {
+pub struct TransactionCalls {
     markers: Arc<Markers>,
     producer_ids: Arc<ProducerIds>,
 }
@@ -53,12 +54,12 @@ impl Calls for TransactionShard {
 
 /// The transactions that this broker coordinates, and its part in those of others.
 #[derive(Debug)]
-pub(in crate::broker) struct Transactions {
-    pub(in crate::broker) metadata: Arc<ClusterMetadata>,
+pub(crate) struct Transactions {
+    pub(crate) metadata: Arc<ClusterMetadata>,
     pub(super) runtime: Arc<Runtime<TransactionShard>>,
-    pub(in crate::broker) markers: Arc<Markers>,
-    pub(in crate::broker) producer_ids: Arc<ProducerIds>,
-    pub(in crate::broker) others: Arc<OtherBrokers>,
+    pub(crate) markers: Arc<Markers>,
+    pub(crate) producer_ids: Arc<ProducerIds>,
+    pub(crate) others: Arc<OtherBrokers>,
 }
 
 impl Transactions {
@@ -84,7 +85,7 @@ impl Transactions {
     ///
     /// # Errors
     /// The coordinator is not here or cannot be loaded, or the broker stops before there is a reply.
-    pub(in crate::broker) async fn ask<T: TryFrom<Reply>>(
+    pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
         ask: impl FnOnce(&mut TransactionShard, Token<T>, Timestamp) -> Step,
@@ -94,7 +95,7 @@ impl Transactions {
     }
 
     /// Waits until readers see the end of a transaction whose outcome is in the log, but not for long.
-    pub(in crate::broker) async fn wait_for_markers(&self, transactional_id: &str) {
+    pub(crate) async fn wait_for_markers(&self, transactional_id: &str) {
         let settled = self.ask::<Settled>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
         tokio::select! {
             // If the coordinator has moved, the next one writes the markers.
@@ -107,7 +108,7 @@ impl Transactions {
     ///
     /// # Errors
     /// The coordinator is not here or cannot be loaded.
-    pub(in crate::broker) async fn look<R>(
+    pub(crate) async fn look<R>(
         &self,
         transactional_id: &str,
         look: impl FnOnce(&TransactionShard) -> R,
@@ -120,10 +121,7 @@ impl Transactions {
     ///
     /// # Errors
     /// A partition cannot be loaded.
-    pub(in crate::broker) async fn list(
-        &self,
-        filter: &TransactionFilter,
-    ) -> Result<Vec<ListedTransaction>, ErrorCode> {
+    pub(crate) async fn list(&self, filter: &TransactionFilter) -> Result<Vec<ListedTransaction>, ErrorCode> {
         let (now, mut listed) = (self.metadata.node.clock.now(), Vec::new());
         for shard in self.runtime.shards_in_use().await? {
             // A partition that has just moved to another broker is listed there.
@@ -134,11 +132,7 @@ impl Transactions {
 
     /// Adds partitions to a transaction that this broker coordinates, or verifies that they are in it. Returns a code for
     /// each partition. If one of them is unknown, none is added.
-    pub(in crate::broker) async fn join(
-        &self,
-        request: JoinRequest,
-        verify_only: bool,
-    ) -> Vec<(TopicPartition, ErrorCode)> {
+    pub(crate) async fn join(&self, request: JoinRequest, verify_only: bool) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
         let all = |code| partitions.iter().map(|partition| (partition.clone(), code)).collect();
         let is_known = |partition: &TopicPartition| self.metadata.has_partition(&partition.topic, partition.partition);
@@ -162,7 +156,7 @@ impl Transactions {
     ///
     /// # Errors
     /// NOT_COORDINATOR if the topic does not exist yet. FindCoordinator creates it.
-    pub(in crate::broker) fn partition_of(&self, transactional_id: &str) -> Result<i32, ErrorCode> {
+    pub(crate) fn partition_of(&self, transactional_id: &str) -> Result<i32, ErrorCode> {
         let count = self.metadata.read(|image| image.topic(TRANSACTIONS.name).map(|topic| topic.partitions.len()));
         let count = count.and_then(|count| i32::try_from(count).ok()).ok_or(ErrorCode::NOT_COORDINATOR)?;
         Ok(partition_for(transactional_id, count))

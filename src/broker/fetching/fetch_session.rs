@@ -27,10 +27,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::common::ids::{LeaderEpoch, Offset, Uuid};
-use crate::protocol::{ErrorCode, Str};
-use crate::replica::Waiter;
+use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::Waiter;
 
 /// A session that was idle this long may be evicted (as in Apache Kafka).
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);

@@ -1,6 +1,6 @@
 //! The fetch sessions of followers (KIP-227). Each has thousands of partitions, few of which have news.
 //!
-//! A session works as a consumer's does (see [`fetch_session`](crate::broker::fetching::fetch_session)), but it keeps its partitions open
+//! A session works as a consumer's does (see [`fetch_session`](crate::fetching::fetch_session)), but it keeps its partitions open
 //! and watches them. The cost of a request therefore depends on what is new and not on the number of partitions. A
 //! request examines only the *due* partitions: those that it lists, those that have changed since they were last
 //! examined ([`Marks`]), those whose records were in the last response, and those whose follower is not in sync. The
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
+use strandline_replica::{Marks, Partition, Watch};
 
-use crate::broker::fetching::fetch_session::{SentOffsets, Target};
-use crate::common::ids::Uuid;
-use crate::protocol::ErrorCode;
-use crate::replica::{Marks, Partition, Watch};
+use crate::fetching::fetch_session::{SentOffsets, Target};
 
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
@@ -298,15 +298,15 @@ mod tests {
     use std::path::Path;
 
     use futures_util::FutureExt;
+    use strandline_common::clock::ManualClock;
+    use strandline_common::ids::{Offset, TopicPartition};
+    use strandline_log::fs::memory::MemoryFs;
+    use strandline_log::{Handles, LogConfig, LogDir};
+    use strandline_record::{BatchBuilder, BatchOptions};
+    use strandline_replica::{PartitionSpec, ReplicaManager, Throttled};
 
     use super::*;
-    use crate::broker::fetching::fetch_session::TopicKey;
-    use crate::common::clock::ManualClock;
-    use crate::common::ids::{Offset, TopicPartition};
-    use crate::log::fs::memory::MemoryFs;
-    use crate::log::{Handles, LogConfig, LogDir};
-    use crate::record::{BatchBuilder, BatchOptions};
-    use crate::replica::{PartitionSpec, ReplicaManager, Throttled};
+    use crate::fetching::fetch_session::TopicKey;
 
     const TOPIC: Uuid = Uuid([5; 16]);
     const NOW: Duration = Duration::ZERO;

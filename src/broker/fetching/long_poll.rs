@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use crate::broker::fetching::throttling::Throttling;
-use crate::broker::partitions::Partitions;
+use crate::fetching::throttling::Throttling;
+use crate::partitions::Partitions;
 
 /// How long a response waits if only the high watermark or the log start offset is new.
 const NEWS_WAIT: Duration = Duration::from_millis(5);
 
 /// What the last pass over the partitions of a fetch found.
-pub(in crate::broker) trait Found {
+pub(crate) trait Found {
     /// Returns the number of bytes of records.
     fn bytes(&self) -> usize;
     /// Returns whether the response must be sent now, however few records there are.
@@ -24,7 +24,7 @@ pub(in crate::broker) trait Found {
 }
 
 /// A fetch that can wait.
-pub(in crate::broker) trait LongPoll {
+pub(crate) trait LongPoll {
     /// The result of a pass over the partitions.
     type Found: Found;
 
@@ -41,7 +41,7 @@ pub(in crate::broker) trait LongPoll {
 }
 
 /// Waits until `poll` has found `min_bytes`, for `max_wait` at most.
-pub(in crate::broker) async fn wait(partitions: &Partitions, poll: &mut impl LongPoll, min_bytes: i32, max_wait: i32) {
+pub(crate) async fn wait(partitions: &Partitions, poll: &mut impl LongPoll, min_bytes: i32, max_wait: i32) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
     let max_wait = Duration::from_millis(u64::try_from(max_wait).unwrap_or(0));
     let is_enough = |found: &dyn Found| found.is_due() || found.bytes() >= min_bytes;

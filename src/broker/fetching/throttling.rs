@@ -8,12 +8,13 @@
 use std::future::pending;
 use std::time::Duration;
 
-use crate::broker::node::Node;
-use crate::broker::partitions::Partitions;
-use crate::common::ids::NodeId;
-use crate::protocol::Records;
-use crate::protocol::messages::fetch::PartitionData;
-use crate::replica::Partition;
+use strandline_common::ids::NodeId;
+use strandline_protocol::Records;
+use strandline_protocol::messages::fetch::PartitionData;
+use strandline_replica::Partition;
+
+use crate::node::Node;
+use crate::partitions::Partitions;
 
 /// The throttling state of one pass over the partitions of a fetch.
 #[derive(Debug, Default)]

@@ -8,14 +8,15 @@
 
 use std::collections::BTreeSet;
 
+use strandline_common::ids::TopicPartition;
+use strandline_coordinator::Producer;
+use strandline_coordinator::transactions::partitions::JoinRequest;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+
 use super::{Context, Outcome};
-use crate::broker::coordinators::topics::OFFSETS;
-use crate::broker::coordinators::{Groups, Transactions};
-use crate::common::ids::TopicPartition;
-use crate::coordinator::Producer;
-use crate::coordinator::transactions::partitions::JoinRequest;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use crate::coordinators::topics::OFFSETS;
+use crate::coordinators::{Groups, Transactions};
 
 pub(super) async fn handle(
     transactions: &Transactions,

@@ -8,18 +8,19 @@
 //!   permissions            0-3: Write on the transactional id, and on the topics. 4 and 5: ClusterAction
 //!   the rest               in the coordinator: `coordinator/transactions/partitions.rs`
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Transactions;
-use crate::common::ids::TopicPartition;
-use crate::coordinator::Producer;
-use crate::coordinator::transactions::partitions::JoinRequest;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::add_partitions_to_txn::{
+use strandline_common::ids::TopicPartition;
+use strandline_coordinator::Producer;
+use strandline_coordinator::transactions::partitions::JoinRequest;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
     AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
+use strandline_controller::Voter;
+use strandline_metadata::Refusal;
+use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{Context, Outcome, check_cluster};
-use crate::broker::metadata::ClusterMetadata;
-use crate::controller::Voter;
-use crate::metadata::Refusal;
-use crate::protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -5,11 +5,12 @@
 //! Rules
 //!   STALE_BROKER_EPOCH   if the broker has registered again since
 
+use strandline_metadata::{Image, Refusal, plan};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+
 use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::{Image, Refusal, plan};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -6,14 +6,15 @@
 //!   independent   a refused entity does not affect the others; all accepted changes are one write
 //!   the rest      in `metadata/quotas.rs`
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::quotas::{QuotaChange, alter_quotas};
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::Str;
-use crate::protocol::messages::alter_client_quotas::{
+use strandline_metadata::quotas::{QuotaChange, alter_quotas};
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::Str;
+use strandline_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntryData, EntryResult,
 };
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

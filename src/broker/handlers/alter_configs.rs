@@ -3,14 +3,15 @@
 //!
 //! Versions 0-2 are served; 2 is flexible. Deprecated: IncrementalAlterConfigs (key 44) changes single keys instead.
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::{ClusterMetadata, ForClient};
-use crate::metadata::Refusal;
-use crate::metadata::image::Configs;
-use crate::protocol::messages::alter_configs::{
+use strandline_metadata::Refusal;
+use strandline_metadata::image::Configs;
+use strandline_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::{ClusterMetadata, ForClient};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -8,15 +8,16 @@
 //!   recovering       a leader after an unclean election has recovered its log when it requests a new ISR
 //!   the rest         in `metadata/plan/failover.rs`; the response contains the partition's resulting state
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::ids::{NodeId, Uuid};
-use crate::metadata::plan::{self, AlterIsr};
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::alter_partition::{
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_metadata::plan::{self, AlterIsr};
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, PartitionData, PartitionResult, TopicResult,
 };
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -11,15 +11,16 @@
 
 use std::collections::HashSet;
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::{ClusterMetadata, for_client};
-use crate::metadata::plan::{self, Reassign};
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::messages::alter_partition_reassignments::{
+use strandline_metadata::plan::{self, Reassign};
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
     ReassignableTopicResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -6,13 +6,14 @@
 //!   the broker's only log dir       accepted: the replica is there, or will be when it is created
 //!   any other                       LOG_DIR_NOT_FOUND
 
-use super::{Context, Outcome};
-use crate::broker::partitions::Partitions;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::alter_replica_log_dirs::{
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
 };
+
+use super::{Context, Outcome};
+use crate::partitions::Partitions;
 
 pub(super) async fn handle(
     partitions: &Partitions,

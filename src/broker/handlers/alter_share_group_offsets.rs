@@ -8,15 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::coordinator::ShareOffsetsChanged;
-use crate::protocol::messages::alter_share_group_offsets::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::ShareOffsetsChanged;
+use strandline_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition,
     AlterShareGroupOffsetsResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

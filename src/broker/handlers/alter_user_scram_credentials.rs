@@ -4,13 +4,14 @@
 //!
 //! The rules are in `metadata/plan/scram.rs`. Connections that are logged in stay open.
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::plan::{NewScram, ScramChange};
-use crate::protocol::messages::alter_user_scram_credentials::{
+use strandline_metadata::plan::{NewScram, ScramChange};
+use strandline_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -13,14 +13,15 @@
 //!   controllers are listed only on a controller's listener, and APIs that only brokers serve only on the other
 //!   listeners. Those for the metrics of clients are listed if there is a subscription: librdkafka logs that it uses them
 
-use super::{Context, Outcome};
-use crate::broker::Listener;
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::{ResourceType, plan};
-use crate::protocol::messages::api_versions::{
+use strandline_metadata::{ResourceType, plan};
+use strandline_protocol::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::Listener;
+use crate::metadata::ClusterMetadata;
 
 /// The APIs for the metrics of clients.
 const TELEMETRY: [ApiKey; 2] = [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry];

@@ -7,12 +7,13 @@
 //!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
 //!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
 
+use strandline_metadata::Image;
+use strandline_metadata::plan::{self, Heartbeat, LogEnd};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
+
 use super::{Context, Outcome};
-use crate::broker::active_controller::ActiveController;
-use crate::metadata::Image;
-use crate::metadata::plan::{self, Heartbeat, LogEnd};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
+use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,

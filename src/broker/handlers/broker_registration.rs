@@ -9,13 +9,14 @@
 //!   a repetition      a broker that did not receive the response gets the same one again
 //!   the rest          in `metadata/plan/brokers.rs`
 
+use strandline_metadata::Image;
+use strandline_metadata::plan::{self, Registration};
+use strandline_metadata::records::{BrokerEndpoint, BrokerFeature};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+
 use super::{Context, Outcome};
-use crate::broker::active_controller::ActiveController;
-use crate::metadata::Image;
-use crate::metadata::plan::{self, Registration};
-use crate::metadata::records::{BrokerEndpoint, BrokerFeature};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
@@ -62,7 +63,7 @@ pub(super) async fn handle(
     let decide = move |image: &Image| {
         let records = plan::register_broker(image, &registration, is_alive)?;
         let registers =
-            records.iter().any(|record| matches!(record, crate::metadata::MetadataRecord::RegisterBroker(_)));
+            records.iter().any(|record| matches!(record, strandline_metadata::MetadataRecord::RegisterBroker(_)));
         let epoch = match image.broker(id) {
             Some(known) if !registers => known.epoch,
             _ => image.next_broker_epoch(),

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_metadata::quotas::REQUEST_PERCENTAGE;
+use strandline_protocol::ApiKey;
 
-use crate::broker::access::Access;
-use crate::broker::access::client_quotas::ClientLimit;
-use crate::broker::{Connection, Listener, ReplyFuture};
-use crate::common::clock::SharedClock;
-use crate::metadata::quotas::REQUEST_PERCENTAGE;
-use crate::protocol::ApiKey;
+use crate::access::Access;
+use crate::access::client_quotas::ClientLimit;
+use crate::{Connection, Listener, ReplyFuture};
 
 /// Requests of brokers to each other, and those whose responses cannot make a client pause.
 const EXEMPT: [ApiKey; 3] = [ApiKey::WriteTxnMarkers, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
@@ -88,10 +88,10 @@ impl BusyTime {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use strandline_common::clock::ManualClock;
 
     use super::*;
-    use crate::broker::Reply;
-    use crate::common::clock::ManualClock;
+    use crate::Reply;
 
     #[test]
     fn only_polls_count() {

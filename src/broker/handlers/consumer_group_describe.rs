@@ -10,20 +10,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Context, Outcome, found_groups};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::config::broker as key;
-use crate::coordinator::GroupShard;
-use crate::coordinator::groups::consumer::assignor::Assignor;
-use crate::coordinator::groups::consumer::{ConsumerGroup, Partitions, target};
-use crate::metadata::Image;
-use crate::protocol::Str;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::consumer_group_describe::{
+use strandline_common::ids::Uuid;
+use strandline_config::broker as key;
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::consumer::assignor::Assignor;
+use strandline_coordinator::groups::consumer::{ConsumerGroup, Partitions, target};
+use strandline_metadata::Image;
+use strandline_protocol::Str;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::consumer_group_describe::{
     Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup, Member, TopicPartitions,
 };
+
+use super::{Context, Outcome, found_groups};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 /// The number for members that use the classic protocol.
 const CLASSIC: i8 = 0;
@@ -59,7 +60,7 @@ fn may_describe_topics(context: &Context, group: &ConsumerGroup) -> bool {
 }
 
 fn describe(group: &ConsumerGroup, image: &Image, assignors: &[Assignor]) -> DescribedGroup {
-    let member = |(id, member): (&String, &Arc<crate::coordinator::groups::consumer::group::Member>)| {
+    let member = |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::Member>)| {
         let (subscription, current) = (&member.subscription, &member.current);
         let mut held = Partitions::new();
         for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {

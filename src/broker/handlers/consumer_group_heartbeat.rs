@@ -9,19 +9,20 @@
 //!                  match only topics that it may describe
 //!   the rest       in the coordinator: `coordinator/groups/consumer/heartbeat.rs`
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::config::broker as key;
-use crate::coordinator::groups::consumer::heartbeat::{
+use strandline_common::ids::Uuid;
+use strandline_config::broker as key;
+use strandline_coordinator::groups::consumer::heartbeat::{
     ConsumerHeartbeat, HeartbeatResult, Refused, Topics, not_written,
 };
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::consumer_group_heartbeat::{
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -57,7 +58,7 @@ pub(super) async fn handle(
 }
 
 /// Returns the heartbeat for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
-pub(in crate::broker) fn to_coordinator(
+pub fn to_coordinator(
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
     (client_id, client_host): (String, String),
@@ -87,7 +88,7 @@ pub(in crate::broker) fn to_coordinator(
 }
 
 /// Returns the response for the client.
-pub(in crate::broker) fn to_client(result: HeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
+pub fn to_client(result: HeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
     let reply = match result {
         Ok(reply) => reply,
         Err(reason) => return refused(reason),

@@ -4,27 +4,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use strandline_controller::Controller;
+use strandline_metadata::{Image, Refusal, plan};
+use strandline_protocol::acl::{Operation, ResourceKind};
+use strandline_protocol::{ErrorCode, RequestHeader, Str};
+
 use super::busy_time::BusyTime;
 use super::{AnyOutcome, Outcome};
-use crate::broker::access::Access;
-use crate::broker::access::authorizer::{Authorizer, Resource};
-use crate::broker::access::client_quotas::{ClientLimit, MutationQuota};
-use crate::broker::active_controller::ActiveController;
-use crate::broker::coordinators::{Groups, ShareStates, Transactions};
-use crate::broker::fetching::fetch_session::FetchSessions;
-use crate::broker::fetching::follower_sessions::FollowerSessions;
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::metrics::Meter;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::to_controller::ToController;
-use crate::broker::schemas::SchemaRegistry;
-use crate::broker::shares::SharePartitions;
-use crate::broker::telemetry::Telemetry;
-use crate::broker::{Broker, Connection, Node};
-use crate::controller::Controller;
-use crate::metadata::{Image, Refusal, plan};
-use crate::protocol::acl::{Operation, ResourceKind};
-use crate::protocol::{ErrorCode, RequestHeader, Str};
+use crate::access::Access;
+use crate::access::authorizer::{Authorizer, Resource};
+use crate::access::client_quotas::{ClientLimit, MutationQuota};
+use crate::active_controller::ActiveController;
+use crate::coordinators::{Groups, ShareStates, Transactions};
+use crate::fetching::fetch_session::FetchSessions;
+use crate::fetching::follower_sessions::FollowerSessions;
+use crate::metadata::ClusterMetadata;
+use crate::metrics::Meter;
+use crate::partitions::Partitions;
+use crate::peers::to_controller::ToController;
+use crate::schemas::SchemaRegistry;
+use crate::shares::SharePartitions;
+use crate::telemetry::Telemetry;
+use crate::{Broker, Connection, Node};
 
 /// A part of the broker. A handler gets the part that its signature names.
 pub(super) trait Part {

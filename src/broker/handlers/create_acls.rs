@@ -9,13 +9,16 @@
 //!   a duplicate             succeeds, and changes nothing
 //!   the rest                in `metadata/plan/acls.rs`
 
+use strandline_metadata::{Image, Refusal, plan};
+use strandline_protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind};
+use strandline_protocol::messages::create_acls::{
+    AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse,
+};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::describe_acls::check_enabled;
 use super::{Context, OnController, Outcome};
-use crate::broker::access::Access;
-use crate::metadata::{Image, Refusal, plan};
-use crate::protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind};
-use crate::protocol::messages::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::access::Access;
 
 pub(super) async fn handle(
     access: &Access,
@@ -54,7 +57,7 @@ fn read(creation: &AclCreation) -> Result<Acl, Refusal> {
         kind: known(ResourceKind::from_code(resource_type), resource_type, "the resource type")?,
         name: creation.resource_name.to_string(),
         pattern: known(PatternType::from_code(resource_pattern_type), resource_pattern_type, "the pattern type")?,
-        principal: creation.principal.parse().map_err(|error: crate::common::principal::InvalidPrincipal| {
+        principal: creation.principal.parse().map_err(|error: strandline_common::principal::InvalidPrincipal| {
             Refusal::new(ErrorCode::INVALID_REQUEST, error.to_string())
         })?,
         host: creation.host.to_string(),

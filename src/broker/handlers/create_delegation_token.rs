@@ -8,17 +8,18 @@
 //!   other owner   needs CREATE_TOKENS on that USER, otherwise DELEGATION_TOKEN_AUTHORIZATION_FAILED
 //!   the rest      in `metadata/plan/delegation_tokens.rs`
 
-use super::{Context, OnController, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::principal::Principal;
-use crate::metadata::Refusal;
-use crate::metadata::plan::NewToken;
-use crate::protocol::acl::{Operation, ResourceKind};
-use crate::protocol::messages::create_delegation_token::{
+use strandline_common::principal::Principal;
+use strandline_metadata::Refusal;
+use strandline_metadata::plan::NewToken;
+use strandline_protocol::acl::{Operation, ResourceKind};
+use strandline_protocol::messages::create_delegation_token::{
     CreatableRenewers, CreateDelegationTokenRequest, CreateDelegationTokenResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::access::authorizer::Resource;
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -10,12 +10,13 @@
 
 use std::collections::HashMap;
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::protocol::messages::create_partitions::{
+use strandline_protocol::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopicResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
@@ -33,7 +34,7 @@ pub(super) async fn handle(
             topic.assignments.as_ref().map(|list| list.iter().map(|one| one.broker_ids.clone()).collect());
         let done = if times > 1 {
             let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-            Err(crate::metadata::Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
+            Err(strandline_metadata::Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
         } else {
             metadata
                 .create_partitions(&topic.name, topic.count, assignments, quota.clone(), request.validate_only)

@@ -12,18 +12,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, OnController, Outcome, describe_configs};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::ClusterMetadata;
-use crate::config::{Owner, Values};
-use crate::metadata::Refusal;
-use crate::metadata::image::Configs;
-use crate::metadata::plan::CreateTopic;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::create_topics::{
+use strandline_config::{Owner, Values};
+use strandline_metadata::Refusal;
+use strandline_metadata::image::Configs;
+use strandline_metadata::plan::CreateTopic;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome, describe_configs};
+use crate::access::authorizer::Resource;
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -7,15 +7,16 @@
 //!   without an authorizer   SECURITY_DISABLED for each filter
 //!   independent             a refused filter does not affect the others; all deletions are one write
 
-use super::describe_acls::{check_enabled, filter};
-use super::{Context, OnController, Outcome};
-use crate::broker::access::Access;
-use crate::metadata::{Image, Refusal, plan};
-use crate::protocol::Str;
-use crate::protocol::acl::{Acl, AclFilter};
-use crate::protocol::messages::delete_acls::{
+use strandline_metadata::{Image, Refusal, plan};
+use strandline_protocol::Str;
+use strandline_protocol::acl::{Acl, AclFilter};
+use strandline_protocol::messages::delete_acls::{
     DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
 };
+
+use super::describe_acls::{check_enabled, filter};
+use super::{Context, OnController, Outcome};
+use crate::access::Access;
 
 pub(super) async fn handle(
     access: &Access,

@@ -5,10 +5,11 @@
 //! Rules
 //!   NON_EMPTY_GROUP if the group has members, GROUP_ID_NOT_FOUND if there is no such group
 
+use strandline_protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -14,14 +14,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Context, Outcome};
-use crate::broker::partitions::Partitions;
-use crate::common::ids::Offset;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::delete_records::{
+use strandline_common::ids::Offset;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use crate::replica::{Partition, Waiter};
+use strandline_replica::{Partition, Waiter};
+
+use super::{Context, Outcome};
+use crate::partitions::Partitions;
 
 /// The result for a partition, or what it waits for.
 enum Done {

@@ -8,13 +8,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::coordinator::ShareOffsetsChanged;
-use crate::protocol::messages::delete_share_group_offsets::{
+use strandline_coordinator::ShareOffsetsChanged;
+use strandline_protocol::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

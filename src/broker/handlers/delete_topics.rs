@@ -11,14 +11,15 @@
 
 use std::sync::Arc;
 
-use super::{Context, OnController, Outcome};
-use crate::broker::access::client_quotas::MutationQuota;
-use crate::broker::metadata::{ClusterMetadata, NotController};
-use crate::common::ids::Uuid;
-use crate::protocol::messages::delete_topics::{
+use strandline_common::ids::Uuid;
+use strandline_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::access::client_quotas::MutationQuota;
+use crate::metadata::{ClusterMetadata, NotController};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

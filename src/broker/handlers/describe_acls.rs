@@ -10,14 +10,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Outcome};
-use crate::broker::access::Access;
-use crate::metadata::Refusal;
-use crate::protocol::acl::{ANY, Acl, AclFilter, NameFilter, Operation, Permission, ResourceKind};
-use crate::protocol::messages::describe_acls::{
+use strandline_metadata::Refusal;
+use strandline_protocol::acl::{ANY, Acl, AclFilter, NameFilter, Operation, Permission, ResourceKind};
+use strandline_protocol::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::Access;
 
 pub(super) async fn handle(
     access: &Access,

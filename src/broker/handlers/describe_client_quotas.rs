@@ -10,14 +10,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::Refusal;
-use crate::metadata::quotas::{CLIENT_ID, Entity, IP, USER};
-use crate::protocol::messages::describe_client_quotas::{
+use strandline_metadata::Refusal;
+use strandline_metadata::quotas::{CLIENT_ID, Entity, IP, USER};
+use strandline_protocol::messages::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData, ValueData,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

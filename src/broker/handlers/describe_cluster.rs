@@ -9,15 +9,16 @@
 //!   request for the other type gets MISMATCHED_ENDPOINT_TYPE, and for an unknown type UNSUPPORTED_ENDPOINT_TYPE
 //!   permission: none on a client listener, Alter on the cluster on a controller's
 
-use super::{Context, Outcome};
-use crate::broker::Listener;
-use crate::broker::access::authorizer::Resource;
-use crate::broker::partitions::Partitions;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::describe_cluster::{
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::Listener;
+use crate::access::authorizer::Resource;
+use crate::partitions::Partitions;
 
 /// The endpoint types.
 const BROKERS: i8 = 1;

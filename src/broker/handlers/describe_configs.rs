@@ -16,17 +16,18 @@
 
 use std::collections::HashSet;
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::metadata::configs::unknown_type;
-use crate::common::log_levels::{self, Level};
-use crate::config::{Described, Source, Values};
-use crate::metadata::{Refusal, ResourceType};
-use crate::protocol::messages::describe_configs::{
+use strandline_common::log_levels::{self, Level};
+use strandline_config::{Described, Source, Values};
+use strandline_metadata::{Refusal, ResourceType};
+use strandline_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
+use crate::metadata::configs::unknown_type;
 
 /// The type of a broker's loggers.
 const LOGGERS: i8 = 8;
@@ -159,7 +160,7 @@ pub(super) fn of_topic(values: &Values) -> Vec<DescribeConfigsResourceResult> {
 }
 
 fn response(config: Described, (synonyms, documentation): (bool, bool)) -> DescribeConfigsResourceResult {
-    let synonym = |synonym: crate::config::values::DescribedSynonym| DescribeConfigsSynonym {
+    let synonym = |synonym: strandline_config::values::DescribedSynonym| DescribeConfigsSynonym {
         name: Str::from(synonym.name),
         value: synonym.value.map(Str::from),
         source: synonym.source.code(),

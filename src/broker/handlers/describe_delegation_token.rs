@@ -10,19 +10,20 @@
 //!                 on the owner's USER. Otherwise they are left out
 //!   a new token   may be missing for a moment: the response comes from this broker's own metadata
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::principal::Principal;
-use crate::metadata::Image;
-use crate::metadata::delegation_tokens::DelegationToken;
-use crate::protocol::acl::{Operation, ResourceKind};
-use crate::protocol::messages::describe_delegation_token::{
+use strandline_common::principal::Principal;
+use strandline_metadata::Image;
+use strandline_metadata::delegation_tokens::DelegationToken;
+use strandline_protocol::acl::{Operation, ResourceKind};
+use strandline_protocol::messages::describe_delegation_token::{
     DescribeDelegationTokenRequest, DescribeDelegationTokenResponse, DescribedDelegationToken,
     DescribedDelegationTokenRenewer,
 };
-use crate::protocol::{ErrorCode, Str};
-use crate::security::delegation::TokenKey;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::delegation::TokenKey;
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

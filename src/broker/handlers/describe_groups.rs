@@ -9,14 +9,15 @@
 
 use std::collections::HashSet;
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::coordinator::groups::admin::DescribedGroup as Group;
-use crate::protocol::messages::describe_groups::{
+use strandline_coordinator::groups::admin::DescribedGroup as Group;
+use strandline_protocol::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -9,13 +9,14 @@
 
 use std::sync::Arc;
 
-use super::{Context, Outcome};
-use crate::broker::Broker;
-use crate::protocol::Str;
-use crate::protocol::messages::describe_log_dirs::{
+use strandline_protocol::Str;
+use strandline_protocol::messages::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic,
 };
+
+use super::{Context, Outcome};
+use crate::Broker;
 
 pub(super) async fn handle(
     broker: &Arc<Broker>,
@@ -46,7 +47,11 @@ pub(super) async fn handle(
                     partition_size: found.size() as i64,
                     offset_lag: 0,
                     remote_size,
-                    table_lag_ms: broker.tables.lag_ms(found.topic_id()).filter(|_| index == 0).unwrap_or(-1),
+                    table_lag_ms: broker
+                        .tables()
+                        .and_then(|tables| tables.lag_ms(found.topic_id()))
+                        .filter(|_| index == 0)
+                        .unwrap_or(-1),
                     ..Default::default()
                 });
             }

@@ -2,12 +2,13 @@
 //!
 //! Version 0 is served.
 
-use super::{Context, Outcome};
-use crate::broker::partitions::Partitions;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::describe_producers::{
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
+
+use super::{Context, Outcome};
+use crate::partitions::Partitions;
 
 pub(super) async fn handle(
     partitions: &Partitions,

@@ -9,14 +9,15 @@
 //!   only partition 0 of __cluster_metadata has a quorum: others get UNKNOWN_TOPIC_OR_PARTITION
 //!   only the leader knows the offsets of the others: other nodes answer NOT_LEADER_OR_FOLLOWER
 
-use super::{Context, Outcome};
-use crate::controller::Controller;
-use crate::controller::{QuorumView, ReplicaView};
-use crate::metadata::topic_name::METADATA_TOPIC;
-use crate::protocol::messages::describe_quorum::{
+use strandline_controller::Controller;
+use strandline_controller::{QuorumView, ReplicaView};
+use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionQuorum, ReplicaState, TopicQuorum,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
 
 /// The name of the controllers' listener if the configs give no other.
 const LISTENER: &str = "CONTROLLER";

@@ -15,20 +15,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::{Groups, ShareStates};
-use crate::broker::shares::SharePartitions;
-use crate::common::ids::Uuid;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::describe_share_group_offsets::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
     DescribeShareGroupOffsetsResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::{Groups, ShareStates};
+use crate::shares::SharePartitions;
 
 /// The timestamp for the end of a log.
 const LATEST: i64 = -1;

@@ -8,20 +8,21 @@
 //!   limit    of partitions in a page, at most `max.request.partition.size.limit` (2000)
 //!   rights   Describe on each topic: TOPIC_AUTHORIZATION_FAILED, and left out if the request is for all topics
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::ids::NodeId;
-use crate::config::broker as key;
-use crate::metadata::Image;
-use crate::metadata::image::TopicImage;
-use crate::metadata::topic_name;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::describe_topic_partitions::{
+use strandline_common::ids::NodeId;
+use strandline_config::broker as key;
+use strandline_metadata::Image;
+use strandline_metadata::image::TopicImage;
+use strandline_metadata::topic_name;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

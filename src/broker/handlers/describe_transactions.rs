@@ -7,15 +7,16 @@
 //!   another coordinator   NOT_COORDINATOR
 //!   permissions           Describe on each id. Topics that the client may not describe are left out
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Transactions;
-use crate::common::ids::TopicPartition;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::describe_transactions::{
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::protocol::messages::describe_user_scram_credentials::{
+use strandline_protocol::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

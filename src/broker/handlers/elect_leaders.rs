@@ -8,15 +8,16 @@
 //!   independent      a refused partition does not affect the others; all elections are one write
 //!   the rest         in `metadata/plan/failover.rs`
 
-use super::{Context, OnController, Outcome};
-use crate::broker::active_controller::ActiveController;
-use crate::broker::metadata::for_client;
-use crate::metadata::plan::{self, Election};
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::messages::elect_leaders::{
+use strandline_metadata::plan::{self, Election};
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::active_controller::ActiveController;
+use crate::metadata::for_client;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,

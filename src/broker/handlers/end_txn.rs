@@ -6,12 +6,13 @@
 //!
 //! The rules are in the coordinator: `coordinator/transactions/end.rs`.
 
+use strandline_coordinator::Producer;
+use strandline_coordinator::transactions::end::EndRequest;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+
 use super::{Context, Outcome};
-use crate::broker::coordinators::Transactions;
-use crate::coordinator::Producer;
-use crate::coordinator::transactions::end::EndRequest;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

@@ -10,11 +10,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use strandline_common::principal::Principal;
+use strandline_protocol::messages::envelope::{EnvelopeRequest, EnvelopeResponse, PrincipalData};
+use strandline_protocol::{ErrorCode, Message, Str};
+
 use super::{Context, Outcome, forwarding};
-use crate::broker::{Broker, Reply};
-use crate::common::principal::Principal;
-use crate::protocol::messages::envelope::{EnvelopeRequest, EnvelopeResponse, PrincipalData};
-use crate::protocol::{ErrorCode, Message, Str};
+use crate::{Broker, Reply};
 
 /// The length of the size field before a frame, in bytes.
 const SIZE: usize = 4;
@@ -35,7 +36,7 @@ pub(super) async fn handle(
             Err(_) => return refuse(ErrorCode::INVALID_REQUEST),
         },
     };
-    let client = broker.connect(SocketAddr::new(address, 0), crate::broker::Listener::Client, Str::default());
+    let client = broker.connect(SocketAddr::new(address, 0), crate::Listener::Client, Str::default());
     if let Some(principal) = request.request_principal {
         match PrincipalData::from_bytes_with_version(principal) {
             Ok((_, data)) => {

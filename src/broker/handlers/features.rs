@@ -2,10 +2,11 @@
 //!
 //! A request of a disabled feature is refused with UNSUPPORTED_VERSION: as a whole, or for each group that it names.
 
+use strandline_metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
+use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
+
 use super::{AnyOutcome, Context, permissions};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
-use crate::protocol::{AnyMessage, ApiKey, ErrorCode};
+use crate::metadata::ClusterMetadata;
 
 /// Returns the feature that must be enabled for an API.
 fn feature_of(api: ApiKey) -> Option<&'static str> {

@@ -35,26 +35,27 @@ mod remote;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Context, Outcome, fetch_replica};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::access::client_quotas::ClientLimit;
-use crate::broker::fetching::fetch_session::{FetchSessions, SentOffsets, Step, Target, TopicKey};
-use crate::broker::fetching::long_poll::{self, Found, LongPoll};
-use crate::broker::fetching::throttling::Throttling;
-use crate::broker::metadata::{ClusterMetadata, TopicRef};
-use crate::broker::partitions::Partitions;
-use crate::broker::tiered::RemoteFetch;
-use crate::common::ids::{NodeId, Offset};
-use crate::common::metrics::traffic::Flow;
-use crate::log::AbortedTxn;
-use crate::metadata::quotas::CONSUMER_BYTE_RATE;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::fetch::{
+use strandline_common::ids::{NodeId, Offset};
+use strandline_common::metrics::traffic::Flow;
+use strandline_log::AbortedTxn;
+use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
 };
-use crate::protocol::{ErrorCode, Records};
-use crate::replica::{FetchError, FetchFrom, Fetched, LeaderHint, Partition, ReplicaFetch, Waiter};
+use strandline_protocol::{ErrorCode, Records};
+use strandline_replica::{FetchError, FetchFrom, Fetched, LeaderHint, Partition, ReplicaFetch, Waiter};
+
+use super::{Context, Outcome, fetch_replica};
+use crate::access::authorizer::Resource;
+use crate::access::client_quotas::ClientLimit;
+use crate::fetching::fetch_session::{FetchSessions, SentOffsets, Step, Target, TopicKey};
+use crate::fetching::long_poll::{self, Found, LongPoll};
+use crate::fetching::throttling::Throttling;
+use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::partitions::Partitions;
+use crate::tiered::RemoteFetch;
 
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
@@ -88,7 +89,7 @@ pub(super) async fn handle(
     {
         return outcome;
     }
-    let key = |name: &crate::protocol::Str, id| if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) };
+    let key = |name: &strandline_protocol::Str, id| if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) };
     let targets = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| Target {
             topic: key(&topic.topic, topic.topic_id),
@@ -447,7 +448,7 @@ fn respond(pass: &Pass<'_>, context: &Context, step: &Step, read: Read) -> Fetch
             data.diverging_epoch = EpochEndOffset::default();
         }
         let (name, id) = match &target.topic {
-            TopicKey::Name(name) => (name.clone(), crate::common::ids::Uuid::ZERO),
+            TopicKey::Name(name) => (name.clone(), strandline_common::ids::Uuid::ZERO),
             TopicKey::Id(id) => (Default::default(), *id),
         };
         match responses.last_mut() {

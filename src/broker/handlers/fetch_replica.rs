@@ -4,24 +4,25 @@
 //! The follower's position is recorded when a partition is examined for the first time in a request. Partitions that
 //! change while the request waits are examined and read again.
 //!
-//! [`follower_sessions`]: crate::broker::fetching::follower_sessions
+//! [`follower_sessions`]: crate::fetching::follower_sessions
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::NodeId;
+use strandline_common::metrics::traffic::{Flow, Traffic};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use strandline_replica::{FetchFrom, ReplicaFetch};
+
 use super::fetch::{name_leader, partition_data, refuse, sent};
 use super::{Context, Outcome};
-use crate::broker::fetching::fetch_session::{SentOffsets, Target, TopicKey};
-use crate::broker::fetching::follower_sessions::{Entry, FollowerSessions, Key, Named, Next, Step};
-use crate::broker::fetching::long_poll::{self, LongPoll};
-use crate::broker::fetching::throttling::Throttling;
-use crate::broker::partitions::Partitions;
-use crate::common::ids::NodeId;
-use crate::common::metrics::traffic::{Flow, Traffic};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use crate::replica::{FetchFrom, ReplicaFetch};
+use crate::fetching::fetch_session::{SentOffsets, Target, TopicKey};
+use crate::fetching::follower_sessions::{Entry, FollowerSessions, Key, Named, Next, Step};
+use crate::fetching::long_poll::{self, LongPoll};
+use crate::fetching::throttling::Throttling;
+use crate::partitions::Partitions;
 
 /// Handles a follower's fetch if it has a session or may open one; `None` if the request must be handled without one.
 pub(super) async fn handle(

@@ -11,15 +11,16 @@
 //!   permission  Describe on the group or the transactional id; ClusterAction for other key types. A client that is
 //!               denied all keys does not create the topic
 
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::broker::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use crate::broker::peers::to_controller::ToController;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
+use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
+use crate::peers::to_controller::ToController;
 
 pub(super) async fn handle(
     to_controller: &ToController,

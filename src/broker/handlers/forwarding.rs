@@ -1,18 +1,18 @@
 //! Forwards the requests of clients that only the active controller can answer.
 //!
 //! A node that believes it is the active controller may find out while it handles a client's request that it is not.
-//! The handler then returns [`NotController`](crate::broker::metadata::NotController), and the request goes on to the
+//! The handler then returns [`NotController`](crate::metadata::NotController), and the request goes on to the
 //! next node. As in Apache Kafka, only the envelope reports this error.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
+use strandline_protocol::{ErrorCode, Frame, Message, Str};
 
 use super::{answer_here, throttled};
-use crate::broker::{Broker, Connection, Reply};
-use crate::protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
-use crate::protocol::{ErrorCode, Frame, Message, Str};
+use crate::{Broker, Connection, Reply};
 
 /// Handles a client's request as the active controller; `None` if this node is not the leader after all.
 pub(super) async fn answer_as_controller(

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
-use crate::broker::coordinators::Groups;
-use crate::coordinator::GroupShard;
-use crate::protocol::{ErrorCode, Str};
+use strandline_coordinator::GroupShard;
+use strandline_protocol::{ErrorCode, Str};
+
+use crate::coordinators::Groups;
 
 /// An error, with a sentence for the user.
 pub(super) type GroupError = (ErrorCode, Option<Str>);

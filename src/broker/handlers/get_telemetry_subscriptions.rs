@@ -8,14 +8,15 @@
 //!   no subscription  no metrics, and the default interval
 //!   the rest         in `broker/telemetry/`
 
-use super::{Context, Outcome};
-use crate::broker::telemetry::{Sender, Telemetry};
-use crate::common::ids::Uuid;
-use crate::protocol::Str;
-use crate::protocol::messages::get_telemetry_subscriptions::{
+use strandline_common::ids::Uuid;
+use strandline_protocol::Str;
+use strandline_protocol::messages::get_telemetry_subscriptions::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
 };
-use crate::record::Codec;
+use strandline_record::Codec;
+
+use super::{Context, Outcome};
+use crate::telemetry::{Sender, Telemetry};
 
 /// The codecs in the order of preference.
 const CODECS: [Codec; 4] = [Codec::Zstd, Codec::Lz4, Codec::Gzip, Codec::Snappy];

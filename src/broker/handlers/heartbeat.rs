@@ -5,11 +5,12 @@
 //!
 //! The coordinator has the rules: `coordinator/groups/classic/heartbeat.rs`.
 
+use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+
 use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -10,15 +10,16 @@
 
 use std::collections::HashMap;
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::{ClusterMetadata, ForClient};
-use crate::common::log_levels::{self, Level};
-use crate::config::alter::Alteration;
-use crate::metadata::Refusal;
-use crate::protocol::messages::incremental_alter_configs::{
+use strandline_common::log_levels::{self, Level};
+use strandline_config::alter::Alteration;
+use strandline_metadata::Refusal;
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::{ClusterMetadata, ForClient};
 
 /// The type of a node's loggers.
 const LOGGERS: i8 = 8;

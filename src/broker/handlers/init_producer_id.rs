@@ -11,14 +11,15 @@
 //!   permissions           Write on the transactional id. Without one, IdempotentWrite on the cluster or Write on any
 //!                         topic
 
+use strandline_coordinator::Producer;
+use strandline_coordinator::transactions::init::InitRequest;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::{Operation, ResourceKind};
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+
 use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Transactions;
-use crate::coordinator::Producer;
-use crate::coordinator::transactions::init::InitRequest;
-use crate::protocol::ErrorCode;
-use crate::protocol::acl::{Operation, ResourceKind};
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

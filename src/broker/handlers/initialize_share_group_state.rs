@@ -6,14 +6,14 @@
 //! The coordinator has the rules: `coordinator/share/shard.rs`.
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::coordinators::ShareStates;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::messages::initialize_share_group_state::{
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::messages::initialize_share_group_state::{
     InitializeShareGroupStateRequest, InitializeShareGroupStateResponse, InitializeStateResult, PartitionResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,

@@ -7,14 +7,14 @@
 //! The coordinator has the rules: `coordinator/groups/classic/join.rs`.
 
 use bytes::Bytes;
+use strandline_common::ids::Uuid;
+use strandline_coordinator::groups::classic::join::{JoinReply, JoinRequest};
+use strandline_coordinator::groups::classic::member::Protocol;
+use strandline_protocol::Str;
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 
 use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::coordinator::groups::classic::join::{JoinReply, JoinRequest};
-use crate::coordinator::groups::classic::member::Protocol;
-use crate::protocol::Str;
-use crate::protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -30,13 +30,13 @@ pub(super) async fn handle(
 }
 
 /// Returns the request for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
-pub(in crate::broker) fn to_coordinator(
+pub fn to_coordinator(
     request: JoinGroupRequest,
     version: i16,
     (client_id, client_host): (String, String),
     fresh_id: Uuid,
 ) -> JoinRequest {
-    let protocol = |protocol: crate::protocol::messages::join_group::JoinGroupRequestProtocol| Protocol {
+    let protocol = |protocol: strandline_protocol::messages::join_group::JoinGroupRequestProtocol| Protocol {
         name: protocol.name.to_string(),
         // This is stored as long as the member, and a slice would keep the whole frame alive.
         metadata: Bytes::copy_from_slice(&protocol.metadata),
@@ -59,7 +59,7 @@ pub(in crate::broker) fn to_coordinator(
 }
 
 /// Returns the response for the client.
-pub(in crate::broker) fn to_client(reply: JoinReply, version: i16) -> JoinGroupResponse {
+pub fn to_client(reply: JoinReply, version: i16) -> JoinGroupResponse {
     // Before version 7 the name cannot be null.
     let protocol_name = match (reply.protocol_name, version) {
         (None, ..7) => Some(Str::default()),

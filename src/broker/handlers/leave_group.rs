@@ -5,11 +5,14 @@
 //!
 //! The coordinator has the rules: `coordinator/groups/classic/leave.rs`.
 
+use strandline_coordinator::groups::classic::leave::{LeaveReply, LeaveRequest, LeavingMember};
+use strandline_protocol::Str;
+use strandline_protocol::messages::leave_group::{
+    LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
+};
+
 use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::coordinator::groups::classic::leave::{LeaveReply, LeaveRequest, LeavingMember};
-use crate::protocol::Str;
-use crate::protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -24,7 +27,7 @@ pub(super) async fn handle(
 }
 
 /// Returns the request for the coordinator.
-pub(in crate::broker) fn to_coordinator(request: LeaveGroupRequest, version: i16) -> LeaveRequest {
+pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> LeaveRequest {
     let leaving = |member: MemberIdentity| LeavingMember {
         member_id: member.member_id.to_string(),
         group_instance_id: member.group_instance_id.map(String::from),
@@ -36,7 +39,7 @@ pub(in crate::broker) fn to_coordinator(request: LeaveGroupRequest, version: i16
 }
 
 /// Returns the response for the client.
-pub(in crate::broker) fn to_client(reply: LeaveReply, version: i16) -> LeaveGroupResponse {
+pub fn to_client(reply: LeaveReply, version: i16) -> LeaveGroupResponse {
     if version < 3 {
         // With a single member, its error is the error of the whole response.
         let error_code = reply.members.first().map_or(reply.error, |member| member.error);

@@ -6,13 +6,14 @@
 //!   types   2 topics, 4 brokers, 8 broker loggers, 16 client metrics, 32 groups; an empty list means all
 //!   others  UNSUPPORTED_VERSION
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::{Image, ResourceType};
-use crate::protocol::messages::list_config_resources::{
+use strandline_metadata::{Image, ResourceType};
+use strandline_protocol::messages::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;

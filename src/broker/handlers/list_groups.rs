@@ -6,13 +6,14 @@
 //! Rules
 //!   permission   Describe on the cluster for all groups, otherwise on each; the others are left out
 
+use strandline_coordinator::groups::admin::ListedGroup as Listed;
+use strandline_protocol::Str;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+
 use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::coordinator::groups::admin::ListedGroup as Listed;
-use crate::protocol::Str;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -24,18 +24,18 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome, read_error_code};
-use crate::broker::partitions::Partitions;
-use crate::broker::tiered::OldSegments;
-use crate::config::broker as key;
-use crate::log::TimestampOffset;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::list_offsets::{
+use strandline_config::broker as key;
+use strandline_log::TimestampOffset;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
 };
-use crate::replica::Partition;
+use strandline_replica::Partition;
+
+use super::{Context, Outcome, read_error_code};
+use crate::partitions::Partitions;
+use crate::tiered::OldSegments;
 
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;

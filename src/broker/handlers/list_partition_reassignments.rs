@@ -6,14 +6,15 @@
 //!   null         all partitions that are being reassigned
 //!   some         only these; partitions that are missing or not being reassigned are left out, as in Apache Kafka
 
-use super::{Context, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::image::TopicImage;
-use crate::protocol::Str;
-use crate::protocol::messages::list_partition_reassignments::{
+use strandline_metadata::image::TopicImage;
+use strandline_protocol::Str;
+use strandline_protocol::messages::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
     OngoingTopicReassignment,
 };
+
+use super::{Context, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

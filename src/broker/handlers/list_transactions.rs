@@ -9,16 +9,16 @@
 //!   permissions      only ids that the client may describe are returned
 
 use regex::Regex;
-
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Transactions;
-use crate::coordinator::transactions::admin::TransactionFilter;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::list_transactions::{
+use strandline_coordinator::transactions::admin::TransactionFilter;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

@@ -30,23 +30,24 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::topics::InternalTopic;
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::{NodeId, Uuid};
-use crate::metadata::Image;
-use crate::metadata::image::{BrokerImage, PartitionImage, TopicImage};
-use crate::metadata::plan::CreateTopic;
-use crate::metadata::topic_name;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::metadata::{
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_metadata::Image;
+use strandline_metadata::image::{BrokerImage, PartitionImage, TopicImage};
+use strandline_metadata::plan::CreateTopic;
+use strandline_metadata::topic_name;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::topics::InternalTopic;
+use crate::metadata::ClusterMetadata;
+use crate::partitions::Partitions;
+use crate::peers::to_controller::ToController;
 
 /// How much later than a client this broker may notice that another broker has ended.
 const HOLD: Duration = Duration::from_millis(10);

@@ -1,6 +1,6 @@
 //! The request handlers, one file per API. Each file opens with the meaning of the versions and the rules.
 //!
-//! The API table ([`api`](crate::protocol::api)) declares the modules and the dispatch of requests to their `handle`
+//! The API table ([`api`](strandline_protocol::api)) declares the modules and the dispatch of requests to their `handle`
 //! functions. Each handler gets the part of the broker that its signature names ([`context`]) with its own decoded
 //! request, and returns an [`Outcome`]. No handler uses frames, sockets or other handlers.
 
@@ -21,21 +21,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_log::ReadError;
+use strandline_metadata::Refusal;
+use strandline_protocol::each_api;
+use strandline_protocol::fields::Fields;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::{
+    AnyMessage, ApiKey, Decoder, EncodeError, ErrorCode, Frame, Message, Request, RequestHeader, Str,
+    decode_request_header, encode_any_response, encode_response, messages,
+};
 
 use super::metadata::NotController;
 use super::metrics::Meter;
 use super::node::Node;
 use super::{Broker, Connection, Listener, Reply, ReplyFuture};
-use crate::log::ReadError;
-use crate::metadata::Refusal;
-use crate::protocol::api::each_api;
-use crate::protocol::fields::Fields;
-use crate::protocol::messages::api_versions::ApiVersionsRequest;
-use crate::protocol::{
-    AnyMessage, ApiKey, Decoder, EncodeError, ErrorCode, Frame, Message, Request, RequestHeader, Str,
-    decode_request_header, encode_any_response, encode_response, messages,
-};
-
 use busy_time::BusyTime;
 use context::Context;
 
@@ -43,7 +42,7 @@ pub use refusals::{can_be_refused, can_be_refused_for_a_topic};
 
 macro_rules! handlers {
     ($($key:literal $api:ident $file:ident $spec:tt;)+) => {
-        $(pub(super) mod $file;)+
+        $(pub mod $file;)+
 
         fn dispatch(context: Context, header: RequestHeader, body: Decoder) -> ReplyFuture {
             match header.api_key {

@@ -10,15 +10,16 @@
 
 use std::collections::HashMap;
 
-use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic};
-use crate::protocol::messages::offset_commit::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic};
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

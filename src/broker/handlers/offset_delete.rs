@@ -4,12 +4,13 @@
 //!
 //! The coordinator has the rules: `coordinator/groups/offsets.rs`. A topic to which a member subscribes is refused.
 
-use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::protocol::messages::offset_delete::{
+use strandline_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -12,19 +12,20 @@
 //!   permissions         Describe on the group; on the topics too: TOPIC_AUTHORIZATION_FAILED, and left out if the request
 //!                       is for all topics
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::coordinator::GroupShard;
-use crate::coordinator::groups::offsets::{CommittedOffset, FetchTopics, FetchedTopic};
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::offset_fetch::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::offsets::{CommittedOffset, FetchTopics, FetchedTopic};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse,
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use crate::protocol::{ErrorCode, Str, refusal};
+use strandline_protocol::{ErrorCode, Str, refusal};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

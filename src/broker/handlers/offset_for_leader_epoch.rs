@@ -7,12 +7,13 @@
 //!   only the leader answers (NOT_LEADER_OR_FOLLOWER), and only if the request has no leader epoch or the current one
 //!   the response has the largest epoch up to the requested one, and its end offset; -1 if there is none
 
-use super::{Context, Outcome};
-use crate::broker::partitions::Partitions;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::offset_for_leader_epoch::{
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
+
+use super::{Context, Outcome};
+use crate::partitions::Partitions;
 
 pub(super) async fn handle(
     partitions: &Partitions,

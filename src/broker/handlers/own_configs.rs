@@ -9,13 +9,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::NodeId;
+use strandline_protocol::refusal::{self, Item};
+use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
 use super::parts::{frame_of, merged};
 use super::{answer_here, answer_on_controller, decode_any, forwarding};
-use crate::broker::{Broker, Connection, Reply};
-use crate::common::ids::NodeId;
-use crate::protocol::refusal::{self, Item};
-use crate::protocol::{ApiKey, RequestHeader, decode_request_header};
+use crate::{Broker, Connection, Reply};
 
 /// The types of a broker and of its loggers.
 const BROKER: i64 = 4;
@@ -80,10 +80,13 @@ fn split(node: NodeId, frame: &Bytes) -> Option<Parts> {
 
 #[cfg(test)]
 mod tests {
+    use strandline_protocol::encode_request;
+    use strandline_protocol::messages::incremental_alter_configs::{
+        AlterConfigsResource, IncrementalAlterConfigsRequest,
+    };
+
     use super::super::decode;
     use super::*;
-    use crate::protocol::encode_request;
-    use crate::protocol::messages::incremental_alter_configs::{AlterConfigsResource, IncrementalAlterConfigsRequest};
 
     #[test]
     fn a_request_is_split_by_who_looks_at_it_first() {

@@ -1,10 +1,10 @@
 //! Requests that are answered in parts: the frames of the parts, and the response made of theirs.
 
 use bytes::Bytes;
+use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, refusal};
 
 use super::encode_reply;
-use crate::broker::Reply;
-use crate::protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, refusal};
+use crate::Reply;
 
 /// Returns the frame of a part of a request; `None` if it cannot be encoded.
 pub(super) fn frame_of(part: &dyn AnyMessage, header: &RequestHeader) -> Option<Bytes> {

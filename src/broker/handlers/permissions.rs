@@ -11,14 +11,15 @@
 //! Handlers check what depends on more than the request, with [`Context::authorize`]. Without an authorizer nothing is
 //! checked, and the request is not looked at.
 
+use strandline_protocol::acl::ResourceKind;
+use strandline_protocol::api::{Need, NeedOn};
+use strandline_protocol::messages::new_response;
+use strandline_protocol::refusal::{self, Item};
+use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
+
 use super::{AnyOutcome, Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::ClusterMetadata;
-use crate::protocol::acl::ResourceKind;
-use crate::protocol::api::{Need, NeedOn};
-use crate::protocol::messages::new_response;
-use crate::protocol::refusal::{self, Item};
-use crate::protocol::{AnyMessage, ApiKey, ErrorCode};
+use crate::access::authorizer::Resource;
+use crate::metadata::ClusterMetadata;
 
 /// Why the connection of a producer ends that gets no responses.
 const UNAUTHORIZED: &str = "a produce request with acks=0 is not authorized";

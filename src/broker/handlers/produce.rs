@@ -24,26 +24,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::{Context, Outcome};
-use crate::broker::Node;
-use crate::broker::coordinators::Transactions;
-use crate::broker::coordinators::first_batches::{Guarded, Joining};
-use crate::broker::metadata::{ClusterMetadata, TopicRef};
-use crate::broker::partitions::Partitions;
-use crate::broker::refused_batches::Sequence;
-use crate::common::ids::{TopicPartition, Uuid};
-use crate::common::metrics::traffic::Flow;
-use crate::log::{Admission, AppendError, FirstBatch, Guard, Origin};
-use crate::metadata::quotas::PRODUCER_BYTE_RATE;
-use crate::metadata::topic_name;
-use crate::protocol::messages::produce::{
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::metrics::traffic::Flow;
+use strandline_log::{Admission, AppendError, FirstBatch, Guard, Origin};
+use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
+use strandline_metadata::topic_name;
+use strandline_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
-use crate::protocol::{ErrorCode, Records, Str};
-use crate::record::{BatchError, batches};
-use crate::replica::{LeaderHint, Partition, Replication, Waiter, WriteError};
+use strandline_protocol::{ErrorCode, Records, Str};
+use strandline_record::{BatchError, batches};
+use strandline_replica::{LeaderHint, Partition, Replication, Waiter, WriteError};
+
+use super::{Context, Outcome};
+use crate::Node;
+use crate::coordinators::Transactions;
+use crate::coordinators::first_batches::{Guarded, Joining};
+use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::partitions::Partitions;
+use crate::refused_batches::Sequence;
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT: &str = "__admin_client";

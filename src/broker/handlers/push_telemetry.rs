@@ -2,10 +2,11 @@
 //!
 //! Version 0 is served. The rules are in `broker/telemetry/`.
 
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
+
 use super::{Context, Outcome};
-use crate::broker::telemetry::{Sender, Telemetry};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
+use crate::telemetry::{Sender, Telemetry};
 
 pub(super) async fn handle(
     telemetry: &Telemetry,

@@ -5,9 +5,10 @@
 //! Rules
 //!   this handler only passes the request to the quorum
 
+use strandline_controller::Controller;
+use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+
 use super::{Context, Outcome};
-use crate::controller::Controller;
-use crate::protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 
 pub(super) async fn handle(
     controller: &Controller,

@@ -6,14 +6,14 @@
 //! The coordinator has the rules: `coordinator/share/shard.rs`.
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::coordinators::ShareStates;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::Str;
-use crate::protocol::messages::read_share_group_state::{
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::Str;
+use strandline_protocol::messages::read_share_group_state::{
     PartitionResult, ReadShareGroupStateRequest, ReadShareGroupStateResponse, ReadStateResult, StateBatch,
 };
+
+use super::{Context, Outcome};
+use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,
@@ -33,7 +33,7 @@ pub(super) async fn handle(
                     return PartitionResult { partition, error_code, error_message, ..Default::default() };
                 }
             };
-            let batch = |batch: &crate::coordinator::share::states::StateBatch| StateBatch {
+            let batch = |batch: &strandline_coordinator::share::states::StateBatch| StateBatch {
                 first_offset: batch.first,
                 last_offset: batch.last,
                 delivery_state: batch.value.state.code(),

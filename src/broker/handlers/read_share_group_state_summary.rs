@@ -6,14 +6,14 @@
 //! A partition without a state has the start offset -1, and no error.
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::coordinators::ShareStates;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::Str;
-use crate::protocol::messages::read_share_group_state_summary::{
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::Str;
+use strandline_protocol::messages::read_share_group_state_summary::{
     PartitionResult, ReadShareGroupStateSummaryRequest, ReadShareGroupStateSummaryResponse, ReadStateSummaryResult,
 };
+
+use super::{Context, Outcome};
+use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,

@@ -1,4 +1,4 @@
-//! The error responses for injected faults ([`RequestFaults`](crate::broker::RequestFaults)).
+//! The error responses for injected faults ([`RequestFaults`](crate::RequestFaults)).
 //!
 //! [`refusal`] makes them from the message tables, so that every API for clients can be refused. If a request leaves no
 //! field for an error (a fetch without partitions, before version 7), it is handled normally. So are the requests of
@@ -9,16 +9,16 @@ mod one_topic;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::parts::without_size;
-use super::{decode_any, encode_reply, permissions, route, sent};
-use crate::broker::{Broker, Connection, Listener, Reply, ReplyFuture};
-use crate::protocol::fields::Fields;
-use crate::protocol::messages::metadata::MetadataRequest;
-use crate::protocol::{
+use strandline_protocol::fields::Fields;
+use strandline_protocol::messages::metadata::MetadataRequest;
+use strandline_protocol::{
     AnyMessage, ApiKey, Decoder, ErrorCode, RequestHeader, decode_request_header, decode_response, encode_response,
     refusal,
 };
+
+use super::parts::without_size;
+use super::{decode_any, encode_reply, permissions, route, sent};
+use crate::{Broker, Connection, Listener, Reply, ReplyFuture};
 
 pub use one_topic::can_be_refused_for_a_topic;
 
@@ -100,10 +100,11 @@ async fn metadata(
 
 #[cfg(test)]
 mod tests {
+    use strandline_protocol::messages::{ForRequest, for_api};
+    use strandline_protocol::primitives::Seed;
+    use strandline_protocol::{Request, encode_request};
+
     use super::*;
-    use crate::protocol::messages::{ForRequest, for_api};
-    use crate::protocol::primitives::Seed;
-    use crate::protocol::{Request, encode_request};
 
     /// Refuses sampled requests of a version. Returns whether one of them got an error response.
     struct RefuseSamples(i16);

@@ -6,11 +6,12 @@
 //!   the node stays an observer; VOTER_NOT_FOUND if it is not a voter, or has another directory id
 //!   the last voter cannot be removed (INVALID_REQUEST); INCONSISTENT_CLUSTER_ID for a voter of another cluster
 
+use strandline_metadata::Refusal;
+use strandline_protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{Context, Outcome, check_cluster};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::Refusal;
-use crate::protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -7,10 +7,13 @@
 //!   connection    one without authentication, or with a login by token, gets DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
 //!   the rest      in `metadata/plan/delegation_tokens.rs`
 
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::renew_delegation_token::{
+    RenewDelegationTokenRequest, RenewDelegationTokenResponse,
+};
+
 use super::{Context, OnController, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::renew_delegation_token::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

@@ -8,11 +8,12 @@
 //!   refused      SASL_AUTHENTICATION_FAILED with a message that does not reveal whether the user exists; the connection
 //!                is closed after it
 
+use strandline_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::session::Progress;
+
 use super::{Context, Outcome};
-use crate::broker::access::Access;
-use crate::protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-use crate::protocol::{ErrorCode, Str};
-use crate::security::session::Progress;
+use crate::access::Access;
 
 pub(super) async fn handle(
     access: &Access,

@@ -8,11 +8,12 @@
 //!   mechanism    one that the listener does not offer gets UNSUPPORTED_SASL_MECHANISM, with those that it offers
 //!   again        a client whose session has an end may log in again, by the same mechanism
 
+use strandline_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::session::HandshakeError;
+
 use super::{Context, Outcome};
-use crate::broker::Node;
-use crate::protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-use crate::protocol::{ErrorCode, Str};
-use crate::security::session::HandshakeError;
+use crate::Node;
 
 pub(super) async fn handle(
     node: &Node,

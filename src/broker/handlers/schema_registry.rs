@@ -6,9 +6,10 @@
 //!   the client was authorized by the broker that received the request
 //!   a request that changes something is response only by the leader of `_schemas`: status 0 on other brokers
 
+use strandline_protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
+
 use super::{Context, Outcome};
-use crate::broker::schemas::{RegistryRequest, SchemaRegistry};
-use crate::protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
+use crate::schemas::{RegistryRequest, SchemaRegistry};
 
 pub(super) async fn handle(
     registry: &SchemaRegistry,

@@ -14,17 +14,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::share_requests::{Acknowledged, acknowledge, check, leader};
-use super::{Context, Outcome};
-use crate::broker::shares::SharePartitions;
-use crate::common::ids::Uuid;
-use crate::coordinator::share::partition::acknowledge::Decision;
-use crate::protocol::messages::share_acknowledge::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::share::partition::acknowledge::Decision;
+use strandline_protocol::messages::share_acknowledge::{
     AcknowledgementBatch, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest,
     ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
 };
-use crate::protocol::{ErrorCode, Str};
-use crate::replica::LeaderHint;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::LeaderHint;
+
+use super::share_requests::{Acknowledged, acknowledge, check, leader};
+use super::{Context, Outcome};
+use crate::shares::SharePartitions;
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitions>,

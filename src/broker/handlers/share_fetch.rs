@@ -17,21 +17,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::share_requests::{self as shared, Acknowledged};
-use super::{Context, Outcome};
-use crate::broker::shares::sessions::Changes;
-use crate::broker::shares::{Delivery, ShareFetch, SharePartitions};
-use crate::common::ids::Uuid;
-use crate::common::metrics::traffic::Flow;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::partition::acknowledge::Decision;
-use crate::coordinator::share::partition::acquire::{Acquired, Wanted};
-use crate::metadata::quotas::CONSUMER_BYTE_RATE;
-use crate::protocol::messages::share_fetch::{
+use strandline_common::ids::Uuid;
+use strandline_common::metrics::traffic::Flow;
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::partition::acknowledge::Decision;
+use strandline_coordinator::share::partition::acquire::{Acquired, Wanted};
+use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
+use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse,
     ShareFetchableTopicResponse,
 };
-use crate::protocol::{ErrorCode, Records, Str};
+use strandline_protocol::{ErrorCode, Records, Str};
+
+use super::share_requests::{self as shared, Acknowledged};
+use super::{Context, Outcome};
+use crate::shares::sessions::Changes;
+use crate::shares::{Delivery, ShareFetch, SharePartitions};
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitions>,

@@ -8,18 +8,19 @@
 
 use std::sync::Arc;
 
-use super::{Context, Outcome, found_groups};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::coordinator::GroupShard;
-use crate::coordinator::groups::share::group::ShareMember;
-use crate::coordinator::groups::share::{ShareGroup, assignor};
-use crate::metadata::Image;
-use crate::protocol::Str;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::share_group_describe::{
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::share::group::ShareMember;
+use strandline_coordinator::groups::share::{ShareGroup, assignor};
+use strandline_metadata::Image;
+use strandline_protocol::Str;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::share_group_describe::{
     Assignment, DescribedGroup, Member, ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicPartitions,
 };
+
+use super::{Context, Outcome, found_groups};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -8,17 +8,18 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::common::ids::Uuid;
-use crate::coordinator::groups::consumer::heartbeat::{Refused, not_written};
-use crate::coordinator::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatResult};
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::share_group_heartbeat::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::groups::consumer::heartbeat::{Refused, not_written};
+use strandline_coordinator::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatResult};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::share_group_heartbeat::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use strandline_common::ids::{Offset, Uuid};
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision, is_well_formed};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::LeaderHint;
 
 use super::Context;
-use crate::broker::access::authorizer::Resource;
-use crate::broker::metadata::TopicRef;
-use crate::broker::shares::SharePartitions;
-use crate::common::ids::{Offset, Uuid};
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::partition::acknowledge::{Acknowledgement, Decision, is_well_formed};
-use crate::protocol::acl::Operation;
-use crate::protocol::{ErrorCode, Str};
-use crate::replica::LeaderHint;
+use crate::access::authorizer::Resource;
+use crate::metadata::TopicRef;
+use crate::shares::SharePartitions;
 
 /// The longest id of a member.
 const LONGEST_ID: usize = 36;

@@ -10,20 +10,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Context, Outcome, found_groups};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::coordinator::GroupShard;
-use crate::coordinator::groups::streams::group::{Restored, StreamsMember};
-use crate::coordinator::groups::streams::tasks::{TaskId, TaskSets, ids};
-use crate::coordinator::groups::streams::{StreamsGroup, records, topology};
-use crate::protocol::Str;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::streams_group_describe::{
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::streams::group::{Restored, StreamsMember};
+use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, ids};
+use strandline_coordinator::groups::streams::{StreamsGroup, records, topology};
+use strandline_protocol::Str;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::streams_group_describe::{
     Assignment, DescribedGroup, DescribedSubtopology, DescribedTopology, Member, StreamsGroupDescribeRequest,
     StreamsGroupDescribeResponse,
 };
-use crate::protocol::messages::streams_group_heartbeat::{Subtopology, TaskOffset, TopicInfo};
+use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TaskOffset, TopicInfo};
+
+use super::{Context, Outcome, found_groups};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 /// The name of the assignor.
 const ASSIGNOR: &str = "sticky";

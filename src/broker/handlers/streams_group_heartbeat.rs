@@ -14,21 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Context, Outcome};
-use crate::broker::access::authorizer::Resource;
-use crate::broker::coordinators::Groups;
-use crate::config::broker as key;
-use crate::coordinator::groups::consumer::heartbeat::{Refused, not_written};
-use crate::coordinator::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
-use crate::coordinator::groups::streams::tasks::{TaskId, TaskSets, Tasks};
-use crate::coordinator::groups::streams::{records, topology};
-use crate::metadata::plan::CreateTopic;
-use crate::metadata::topic_name;
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::streams_group_heartbeat::{
+use strandline_config::broker as key;
+use strandline_coordinator::groups::consumer::heartbeat::{Refused, not_written};
+use strandline_coordinator::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
+use strandline_coordinator::groups::streams::tasks::{TaskId, TaskSets, Tasks};
+use strandline_coordinator::groups::streams::{records, topology};
+use strandline_metadata::plan::CreateTopic;
+use strandline_metadata::topic_name;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskOffset, Topology,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::access::authorizer::Resource;
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,

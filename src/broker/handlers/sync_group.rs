@@ -7,12 +7,12 @@
 //! a moment: `broker/coordinators/newcomers.rs`.
 
 use bytes::Bytes;
+use strandline_coordinator::groups::classic::sync::{SyncReply, SyncRequest};
+use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::{Context, Outcome};
-use crate::broker::coordinators::Groups;
-use crate::coordinator::groups::classic::sync::{SyncReply, SyncRequest};
-use crate::protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::protocol::{ErrorCode, Str};
+use crate::coordinators::Groups;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -36,7 +36,7 @@ pub(super) async fn handle(
 ///
 /// # Errors
 /// INCONSISTENT_GROUP_PROTOCOL if the protocol is missing.
-pub(in crate::broker) fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<SyncRequest, ErrorCode> {
+pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<SyncRequest, ErrorCode> {
     // From version 5 on the request must contain the protocol.
     if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
         return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -58,7 +58,7 @@ pub(in crate::broker) fn to_coordinator(request: SyncGroupRequest, version: i16)
 }
 
 /// Returns the response for the client.
-pub(in crate::broker) fn to_client(reply: SyncReply) -> SyncGroupResponse {
+pub fn to_client(reply: SyncReply) -> SyncGroupResponse {
     SyncGroupResponse {
         error_code: reply.error,
         protocol_type: reply.protocol_type.map(Str::from),

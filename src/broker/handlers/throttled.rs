@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::protocol::fields::{Fields, Value};
-use crate::protocol::{decode_any_response, decode_request_header};
+use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::{decode_any_response, decode_request_header};
 
 /// Sets the time in a response. Some responses have no field for it.
 pub(super) fn set(response: &mut dyn Fields, version: i16, time_ms: u32) {
@@ -14,7 +13,7 @@ pub(super) fn set(response: &mut dyn Fields, version: i16, time_ms: u32) {
 
 /// Returns the time in the response of another node to the request in `frame`; zero if it has none. Both are without
 /// their size.
-pub(in crate::broker) fn read(frame: &Bytes, response: &Bytes) -> Duration {
+pub(crate) fn read(frame: &Bytes, response: &Bytes) -> Duration {
     let Ok((header, _)) = decode_request_header(frame.clone()) else { return Duration::ZERO };
     let version = header.api_version;
     let mut millis = 0;

@@ -13,20 +13,21 @@
 
 use std::collections::HashMap;
 
-use super::{Context, Outcome};
-use crate::broker::coordinators::first_batches::Joining;
-use crate::broker::coordinators::topics::OFFSETS;
-use crate::broker::coordinators::{Groups, Transactions};
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::partitions::Partitions;
-use crate::common::ids::Uuid;
-use crate::coordinator::Producer;
-use crate::coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
-use crate::protocol::messages::txn_offset_commit::{
+use strandline_common::ids::Uuid;
+use strandline_coordinator::Producer;
+use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
+use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::first_batches::Joining;
+use crate::coordinators::topics::OFFSETS;
+use crate::coordinators::{Groups, Transactions};
+use crate::metadata::ClusterMetadata;
+use crate::partitions::Partitions;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -95,7 +96,7 @@ async fn commit(
         retention_time_ms: -1,
         topics,
     };
-    let commit = |shard: &mut crate::coordinator::GroupShard, token, now| {
+    let commit = |shard: &mut strandline_coordinator::GroupShard, token, now| {
         shard.commit_in_transaction(token, commit, (producer, guard), now)
     };
     groups.ask(&group_id, commit).await

@@ -6,12 +6,13 @@
 //!   BROKER_ID_NOT_REGISTERED   if there is no such broker
 //!   a live broker              registers again with its next heartbeat
 
+use strandline_metadata::{Image, plan};
+use strandline_protocol::Str;
+use strandline_protocol::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+
 use super::{Context, OnController, Outcome};
-use crate::broker::active_controller::ActiveController;
-use crate::broker::metadata::for_client;
-use crate::metadata::{Image, plan};
-use crate::protocol::Str;
-use crate::protocol::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use crate::active_controller::ActiveController;
+use crate::metadata::for_client;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,

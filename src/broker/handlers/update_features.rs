@@ -9,13 +9,14 @@
 //!   version 0      can only upgrade: as in Apache Kafka, its `allow_downgrade` has no effect
 //!   the rest       in `metadata/plan/features.rs`
 
-use super::{Context, OnController, Outcome};
-use crate::broker::metadata::ClusterMetadata;
-use crate::metadata::plan::{FeatureUpdate, UpgradeType};
-use crate::protocol::messages::update_features::{
+use strandline_metadata::plan::{FeatureUpdate, UpgradeType};
+use strandline_protocol::messages::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, OnController, Outcome};
+use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,

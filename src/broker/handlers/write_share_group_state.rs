@@ -7,17 +7,17 @@
 //! The coordinator has the rules: `coordinator/share/shard.rs`. The response follows when the changes are in the log.
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::coordinators::ShareStates;
-use crate::common::runs::Run;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::records::Update;
-use crate::coordinator::share::states::{Progress, RecordState};
-use crate::protocol::messages::write_share_group_state::{
+use strandline_common::runs::Run;
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::records::Update;
+use strandline_coordinator::share::states::{Progress, RecordState};
+use strandline_protocol::messages::write_share_group_state::{
     PartitionResult, StateBatch, WriteShareGroupStateRequest, WriteShareGroupStateResponse, WriteStateResult,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use super::{Context, Outcome};
+use crate::coordinators::ShareStates;
 
 pub(super) async fn handle(
     states: &ShareStates,

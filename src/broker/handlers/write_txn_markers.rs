@@ -9,15 +9,15 @@
 //!   `kafka-transactions --abort` sends this request too, past the coordinator
 
 use futures_util::future::join_all;
-
-use super::{Context, Outcome};
-use crate::broker::coordinators::Transactions;
-use crate::common::ids::TopicPartition;
-use crate::coordinator::{Producer, TransactionEnd};
-use crate::protocol::messages::write_txn_markers::{
+use strandline_common::ids::TopicPartition;
+use strandline_coordinator::{Producer, TransactionEnd};
+use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
+
+use super::{Context, Outcome};
+use crate::coordinators::Transactions;
 
 pub(super) async fn handle(
     transactions: &Transactions,

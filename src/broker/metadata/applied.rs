@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, Offset};
 use tokio::sync::Notify;
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::ids::{NodeId, Offset};
+use crate::metadata::ClusterMetadata;
 
 /// How long a client's change waits for brokers that have not applied it yet.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// For each broker, the offset up to which it has applied the metadata log.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct AppliedOffsets {
+pub(crate) struct AppliedOffsets {
     known: Mutex<Known>,
     /// Notified when an offset has changed.
     moved: Notify,
@@ -49,14 +49,14 @@ impl Known {
 
 impl ClusterMetadata {
     /// Records the offset that a broker's heartbeat reports as applied.
-    pub(in crate::broker) fn has_applied(&self, id: NodeId, offset: Offset) {
+    pub(crate) fn has_applied(&self, id: NodeId, offset: Offset) {
         self.applied.known.lock().note(id, offset);
         self.applied.moved.notify_waiters();
     }
 
     /// Waits until every live broker has applied the metadata that this active controller has applied, but at most
     /// [`PATIENCE`].
-    pub(in crate::broker) async fn applied_by_all(&self) {
+    pub(crate) async fn applied_by_all(&self) {
         let offset = self.published_offset();
         let others = self.read(|image| {
             let live = image.live_brokers().map(|broker| broker.id);

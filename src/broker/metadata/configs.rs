@@ -2,28 +2,29 @@
 
 use std::sync::Arc;
 
-use crate::broker::metadata::{ClusterMetadata, ForClient, for_client};
-use crate::broker::{remote_store, tables};
-use crate::common::ids::NodeId;
-use crate::config::alter::Alteration;
-use crate::config::listener::{self, Role};
-use crate::config::of_listener::is_of_listener;
-use crate::config::value::ThrottledReplicas;
-use crate::config::{ConfigError, Scope, Source, Values, broker, topic};
-use crate::log::{LogConfig, Tiering};
-use crate::metadata::image::Configs;
-use crate::metadata::{Image, Refusal, ResourceType, plan, topic_name};
-use crate::protocol::ErrorCode;
-use crate::record::{Codec, Compression, TimestampType};
-use crate::replica::{ThrottleRates, Throttled};
-use crate::security::listener::ListenerSecurity;
+use strandline_common::ids::NodeId;
+use strandline_config::alter::Alteration;
+use strandline_config::listener::{self, Role};
+use strandline_config::of_listener::is_of_listener;
+use strandline_config::value::ThrottledReplicas;
+use strandline_config::{ConfigError, Scope, Source, Values, broker, topic};
+use strandline_log::{LogConfig, Tiering};
+use strandline_metadata::image::Configs;
+use strandline_metadata::{Image, Refusal, ResourceType, plan, topic_name};
+use strandline_protocol::ErrorCode;
+use strandline_record::{Codec, Compression, TimestampType};
+use strandline_replica::{ThrottleRates, Throttled};
+use strandline_security::listener::ListenerSecurity;
+
+use crate::metadata::{ClusterMetadata, ForClient, for_client};
+use crate::remote_store;
 
 impl ClusterMetadata {
     /// Returns a topic's current configs.
     ///
     /// # Errors
     /// INVALID_TOPIC_EXCEPTION if the topic name is invalid, UNKNOWN_TOPIC_OR_PARTITION if there is no such topic.
-    pub(in crate::broker) fn topic_values(&self, name: &str) -> Result<Values, Refusal> {
+    pub(crate) fn topic_values(&self, name: &str) -> Result<Values, Refusal> {
         topic_name::validate(name).map_err(|sentence| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence))?;
         self.read(|image| {
             if image.topic(name).is_none() {
@@ -37,7 +38,7 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// INVALID_REQUEST without a name.
-    pub(in crate::broker) fn group_values(&self, name: &str) -> Result<Values, Refusal> {
+    pub(crate) fn group_values(&self, name: &str) -> Result<Values, Refusal> {
         check_name(name, "group")?;
         Ok(self.read(|image| plan::group_values(image, &self.node.values(), name)))
     }
@@ -46,13 +47,13 @@ impl ClusterMetadata {
     ///
     /// # Errors
     /// INVALID_REQUEST without a name.
-    pub(in crate::broker) fn client_metrics_values(&self, name: &str) -> Result<Values, Refusal> {
+    pub(crate) fn client_metrics_values(&self, name: &str) -> Result<Values, Refusal> {
         check_name(name, "subscription")?;
         Ok(self.read(|image| plan::client_metrics_values(image, &self.node.values(), name)))
     }
 
     /// Changes some configs of a resource.
-    pub(in crate::broker) async fn alter_configs(
+    pub(crate) async fn alter_configs(
         &self,
         resource: (i8, &str),
         changes: Vec<(String, Alteration)>,
@@ -77,7 +78,7 @@ impl ClusterMetadata {
     }
 
     /// Replaces all configs of a resource with these.
-    pub(in crate::broker) async fn replace_configs(
+    pub(crate) async fn replace_configs(
         &self,
         resource: (i8, &str),
         wanted: Configs,
@@ -126,7 +127,8 @@ impl ClusterMetadata {
             return Ok(());
         }
         let values = self.node.values().with_dynamic(Source::DynamicBroker, changed).map_err(|error| error.to_string());
-        let checked = values.and_then(|values| remote_store::check(&values).and(tables::check_options(&values)));
+        let check_tables = |values: &Values| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
+        let checked = values.and_then(|values| remote_store::check(&values).and(check_tables(&values)));
         checked.map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
@@ -155,7 +157,7 @@ impl ClusterMetadata {
     }
 
     /// Changes the levels of the cluster's features.
-    pub(in crate::broker) async fn update_features(
+    pub(crate) async fn update_features(
         &self,
         updates: Vec<plan::FeatureUpdate>,
         validate_only: bool,
@@ -167,7 +169,7 @@ impl ClusterMetadata {
     }
 
     /// Fails unless `name` is this broker's node id.
-    pub(in crate::broker) fn check_node_id(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_node_id(&self, name: &str) -> Result<(), Refusal> {
         if name.parse() == Ok(self.node.id) {
             return Ok(());
         }
@@ -209,7 +211,7 @@ impl ClusterMetadata {
 }
 
 /// Returns the sentence for a type of resource that has no configs.
-pub(in crate::broker) fn unknown_type(kind: i8) -> String {
+pub(crate) fn unknown_type(kind: i8) -> String {
     if kind == 8 {
         return "AlterConfigs cannot change the levels of loggers: use IncrementalAlterConfigs".to_owned();
     }
@@ -227,21 +229,21 @@ fn check_name(name: &str, what: &str) -> Result<(), Refusal> {
 }
 
 /// Logs why stored configs are ignored.
-pub(in crate::broker) fn warn_of_refused(refused: &[ConfigError]) {
+pub(crate) fn warn_of_refused(refused: &[ConfigError]) {
     for error in refused {
         tracing::warn!(%error, "ignored an invalid stored config");
     }
 }
 
 /// The replicas of a topic that are throttled (`leader.replication.throttled.replicas`, `follower...`).
-pub(in crate::broker) struct ThrottledLists {
+pub(crate) struct ThrottledLists {
     leader: ThrottledReplicas,
     follower: ThrottledReplicas,
 }
 
 impl ThrottledLists {
     /// Reads the lists from the topic's configs.
-    pub(in crate::broker) fn of(values: &Values) -> ThrottledLists {
+    pub(crate) fn of(values: &Values) -> ThrottledLists {
         ThrottledLists {
             leader: ThrottledReplicas::of(&values.get(topic::LEADER_REPLICATION_THROTTLED_REPLICAS)),
             follower: ThrottledReplicas::of(&values.get(topic::FOLLOWER_REPLICATION_THROTTLED_REPLICAS)),
@@ -249,13 +251,13 @@ impl ThrottledLists {
     }
 
     /// Returns whether the replica of `partition` on `node` is throttled as a leader and as a follower.
-    pub(in crate::broker) fn at(&self, node: NodeId, partition: i32) -> Throttled {
+    pub(crate) fn at(&self, node: NodeId, partition: i32) -> Throttled {
         Throttled { as_leader: self.leader.holds(partition, node), as_follower: self.follower.holds(partition, node) }
     }
 }
 
 /// Returns the limits for throttled replication.
-pub(in crate::broker) fn throttle_rates(values: &Values) -> ThrottleRates {
+pub(crate) fn throttle_rates(values: &Values) -> ThrottleRates {
     // The table of keys allows no values below 0.
     let rate = |rate: i64| u64::try_from(rate).unwrap_or(0);
     ThrottleRates {
@@ -265,7 +267,7 @@ pub(in crate::broker) fn throttle_rates(values: &Values) -> ThrottleRates {
 }
 
 /// Returns the log settings that follow from the configs of a topic and its broker.
-pub(in crate::broker) fn log_config(values: &Values, broker: &Values) -> LogConfig {
+pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
     let bytes = |value: i64| u64::try_from(value).ok();
     let policy = values.get(topic::CLEANUP_POLICY);
     LogConfig {
@@ -300,7 +302,7 @@ pub(in crate::broker) fn log_config(values: &Values, broker: &Values) -> LogConf
 
 /// Returns the settings of a log whose old segments are in the object store.
 fn tiering(values: &Values) -> Tiering {
-    let (local_bytes, local_ms) = crate::config::tiered::local_retention(values);
+    let (local_bytes, local_ms) = strandline_config::tiered::local_retention(values);
     let limit = |value: i64| (value >= 0).then_some(value);
     let bytes = |value: i64| u64::try_from(value).ok();
     Tiering {

@@ -12,14 +12,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_controller::Controller;
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::LeaderHint;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::broker::node::Node;
-use crate::common::ids::{NodeId, Offset, Uuid};
-use crate::controller::Controller;
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::{ErrorCode, Str};
-use crate::replica::LeaderHint;
+use crate::node::Node;
 use applied::AppliedOffsets;
 
 /// How long a stopping broker waits until the controllers have committed a change.

@@ -6,36 +6,37 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::access::client_quotas::MutationQuota;
-use crate::broker::coordinators::topics::{InternalTopic, registered_brokers};
-use crate::broker::metadata::{ClusterMetadata, ForClient, NotController};
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::{NodeId, Uuid};
-use crate::config::broker as key;
-use crate::metadata::image::Configs;
-use crate::metadata::plan::{self, CreateTopic};
-use crate::metadata::topic_name::METADATA_TOPIC;
-use crate::metadata::{Image, MetadataRecord, Refusal};
-use crate::protocol::messages::create_topics::{
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::broker as key;
+use strandline_metadata::image::Configs;
+use strandline_metadata::plan::{self, CreateTopic};
+use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
+
+use crate::access::client_quotas::MutationQuota;
+use crate::coordinators::topics::{InternalTopic, registered_brokers};
+use crate::metadata::{ClusterMetadata, ForClient, NotController};
+use crate::peers::to_controller::ToController;
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
 const HEARING: Duration = Duration::from_millis(500);
 
 /// A created topic.
 #[derive(Debug)]
-pub(in crate::broker) struct MadeTopic {
-    pub(in crate::broker) id: Uuid,
-    pub(in crate::broker) partitions: i32,
-    pub(in crate::broker) replication_factor: i16,
-    pub(in crate::broker) configs: Configs,
+pub(crate) struct MadeTopic {
+    pub(crate) id: Uuid,
+    pub(crate) partitions: i32,
+    pub(crate) replication_factor: i16,
+    pub(crate) configs: Configs,
 }
 
 impl ClusterMetadata {
     /// Creates topics. Each may fail by itself, but all are one write. The results have the order of the requests.
-    pub(in crate::broker) async fn create_topics(
+    pub(crate) async fn create_topics(
         &self,
         new_topics: Vec<CreateTopic>,
         quota: Arc<MutationQuota>,
@@ -67,7 +68,7 @@ impl ClusterMetadata {
     }
 
     /// Deletes a topic. Each broker with a replica removes the partitions and files when it carries out the change.
-    pub(in crate::broker) async fn delete_topic(&self, name: &str, quota: Arc<MutationQuota>) -> ForClient<()> {
+    pub(crate) async fn delete_topic(&self, name: &str, quota: Arc<MutationQuota>) -> ForClient<()> {
         let target = name.to_owned();
         let decide = move |image: &Image| match image.topic(&target) {
             Some(topic) => {
@@ -80,7 +81,7 @@ impl ClusterMetadata {
     }
 
     /// Increases a topic to `count` partitions.
-    pub(in crate::broker) async fn create_partitions(
+    pub(crate) async fn create_partitions(
         &self,
         name: &str,
         count: i32,
@@ -99,12 +100,12 @@ impl ClusterMetadata {
     }
 
     /// Returns whether a client's request for a missing topic creates it (`auto.create.topics.enable`).
-    pub(in crate::broker) fn auto_creates_topics(&self) -> bool {
+    pub(crate) fn auto_creates_topics(&self) -> bool {
         self.node.values().get(key::AUTO_CREATE_TOPICS_ENABLE)
     }
 
     /// Returns whether topics may be deleted (`delete.topic.enable`).
-    pub(in crate::broker) fn deletes_topics(&self) -> bool {
+    pub(crate) fn deletes_topics(&self) -> bool {
         self.node.values().get(key::DELETE_TOPIC_ENABLE)
     }
 }
@@ -114,7 +115,7 @@ impl ToController {
     ///
     /// The request goes to the active controller, as a client's would. This broker may learn of the topic a moment
     /// later.
-    pub(in crate::broker) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), Refusal> {
+    pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), Refusal> {
         if self.metadata.is_active_controller() {
             let made = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
             let made = made.unwrap_or_else(|NotController(refusal)| Err(refusal))?;

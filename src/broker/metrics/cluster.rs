@@ -1,10 +1,11 @@
 //! The metrics of the whole cluster: its brokers, and the elections of partition leaders.
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::metadata::MetadataRecord;
-use crate::metadata::image::BrokerImage;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_metadata::MetadataRecord;
+use strandline_metadata::image::BrokerImage;
+
+use crate::metadata::ClusterMetadata;
 
 impl ClusterMetadata {
     pub(super) fn add_metrics(&self, samples: &mut Samples) {
@@ -27,7 +28,7 @@ impl ClusterMetadata {
     }
 
     /// Counts the elections in new records, if this node is the active controller.
-    pub(in crate::broker) fn count_elections(&self, records: &[MetadataRecord]) {
+    pub(crate) fn count_elections(&self, records: &[MetadataRecord]) {
         let Some(counters) = self.node.metrics.counters().filter(|_| self.is_active_controller()) else { return };
         for record in records {
             if let MetadataRecord::PartitionChange(change) = record

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use strandline_common::ids::TopicPartition;
+use strandline_common::metrics::groups::add_progress;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_coordinator::groups::admin::GroupProgress;
+use strandline_coordinator::share::ShareKey;
 
 use super::Lags;
-use crate::broker::Broker;
-use crate::common::ids::TopicPartition;
-use crate::common::metrics::groups::add_progress;
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::coordinator::groups::admin::GroupProgress;
-use crate::coordinator::share::ShareKey;
+use crate::Broker;
 
 /// How long the share coordinators may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_coordinator::groups::admin::GroupProgress;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::{Request, Str};
+use strandline_record::batches;
 
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::coordinator::groups::admin::GroupProgress;
-use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::protocol::{Request, Str};
-use crate::record::batches;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
 
 /// For how long one call reads batches from this broker's disk.
 const READING: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ const LATEST: i64 = -1;
 
 /// How far groups are behind.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Lags {
+pub(crate) struct Lags {
     partitions: HashMap<TopicPartition, Progress>,
     now: Timestamp,
 }

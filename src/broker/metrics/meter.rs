@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::broker::{Connection, Node, Reply, ReplyFuture};
-use crate::common::clock::SharedClock;
-use crate::common::metrics::requests::{Durations, Requests};
-use crate::common::metrics::{Counters, Metrics};
-use crate::protocol::ApiKey;
-use crate::protocol::fields::{Fields, Value};
+use strandline_common::clock::SharedClock;
+use strandline_common::metrics::requests::{Durations, Requests};
+use strandline_common::metrics::{Counters, Metrics};
+use strandline_protocol::ApiKey;
+use strandline_protocol::fields::{Fields, Value};
+
+use crate::{Connection, Node, Reply, ReplyFuture};
 
 /// The number of the fetches of followers among the kinds of requests. The other kinds are the APIs, in their order.
 pub(super) const FOLLOWER_FETCH: usize = ApiKey::ALL.len();
 
 /// Measures one request.
 #[derive(Debug)]
-pub(in crate::broker) struct Meter {
+pub(crate) struct Meter {
     metrics: Metrics,
     clock: SharedClock,
     api: ApiKey,
@@ -29,12 +30,7 @@ pub(in crate::broker) struct Meter {
 impl Meter {
     /// Returns the meter of a request that begins now; `None` if the broker has no metrics, or sends the request to
     /// itself.
-    pub(in crate::broker) fn new(
-        node: &Node,
-        connection: &Connection,
-        api: ApiKey,
-        version: i16,
-    ) -> Option<Arc<Meter>> {
+    pub(crate) fn new(node: &Node, connection: &Connection, api: ApiKey, version: i16) -> Option<Arc<Meter>> {
         if node.metrics.counters().is_none() || connection.is_own {
             return None;
         }
@@ -49,12 +45,12 @@ impl Meter {
     }
 
     /// Counts the request as a fetch of a follower.
-    pub(in crate::broker) fn is_of_follower(&self) {
+    pub(crate) fn is_of_follower(&self) {
         self.is_of_follower.store(true, Ordering::Relaxed);
     }
 
     /// Counts the errors in the response.
-    pub(in crate::broker) fn count_errors(&self, response: &mut dyn Fields) {
+    pub(crate) fn count_errors(&self, response: &mut dyn Fields) {
         if let Some(Counters { requests, .. }) = self.metrics.counters() {
             response.each_field(self.version, &mut |field| self.look_at(field.value, requests));
         }
@@ -72,7 +68,7 @@ impl Meter {
     }
 
     /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
-    pub(in crate::broker) fn measure(self: Arc<Meter>, mut reply: ReplyFuture) -> ReplyFuture {
+    pub(crate) fn measure(self: Arc<Meter>, mut reply: ReplyFuture) -> ReplyFuture {
         Box::pin(async move {
             let (begun, mut local) = (self.clock.monotonic(), Duration::ZERO);
             let reply = poll_fn(|context| {

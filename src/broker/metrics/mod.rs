@@ -24,17 +24,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Broker;
-use crate::common::metrics::Counters;
-use crate::common::metrics::requests::RequestCounts;
-use crate::common::metrics::samples::{Samples, Value};
-use crate::common::metrics::table::Metric;
-use crate::common::metrics::traffic::{Flow, Traffic};
-use crate::protocol::{ApiKey, ErrorCode};
+use strandline_common::metrics::Counters;
+use strandline_common::metrics::requests::RequestCounts;
+use strandline_common::metrics::samples::{Samples, Value};
+use strandline_common::metrics::table::Metric;
+use strandline_common::metrics::traffic::{Flow, Traffic};
+use strandline_protocol::{ApiKey, ErrorCode};
 
+use super::Broker;
 use lag::LagFinder;
-pub(in crate::broker) use lag::Lags;
-pub(in crate::broker) use meter::Meter;
+pub(crate) use lag::Lags;
+pub(crate) use meter::Meter;
 
 /// The metric of each count of a topic.
 const FLOWS: [(Flow, Metric); Flow::ALL.len()] = [
@@ -74,7 +74,9 @@ impl Broker {
             partitions.add_log_dir(&mut samples);
             tiered::add(&partitions, &mut samples);
             partitions.metadata.add_metrics(&mut samples);
-            tables.add_metrics(&mut samples);
+            if let Some(tables) = tables {
+                tables.add_metrics(&mut samples);
+            }
             groups::add(&groups, &lags, &done, &mut samples);
             shares.add_metrics(&mut samples);
             telemetry.add_metrics(&mut samples);

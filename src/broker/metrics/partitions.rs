@@ -1,12 +1,13 @@
 //! The metrics of partitions and of the log dir.
 
-use crate::broker::partitions::Partitions;
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::config::{broker as key, topic as topic_key};
-use crate::metadata::image::{PartitionImage, TopicImage};
-use crate::metadata::{Image, ResourceType};
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_config::{broker as key, topic as topic_key};
+use strandline_metadata::image::{PartitionImage, TopicImage};
+use strandline_metadata::{Image, ResourceType};
+
+use crate::partitions::Partitions;
 
 /// A topic in the metadata.
 struct Topic {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::log::fs::{OpenMode, RealFs};
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_log::fs::{OpenMode, RealFs};
 
 /// The unit of CPU time in `/proc`: a hundredth of a second on every architecture in use.
 const TICKS: f64 = 100.0;

@@ -1,9 +1,10 @@
 //! The metrics of old segments in the object store.
 
-use crate::broker::partitions::Partitions;
-use crate::broker::tiered::{Counts, Direction};
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+
+use crate::partitions::Partitions;
+use crate::tiered::{Counts, Direction};
 
 /// The metrics of what is transferred: requests, errors and bytes.
 const TRANSFERS: [(Direction, Metric, Metric, Option<Metric>); 3] = [

@@ -7,15 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::partitions::Partitions;
-use crate::common::ids::TopicPartition;
-use crate::config::broker as key;
+use strandline_common::ids::TopicPartition;
+use strandline_config::broker as key;
+
+use crate::partitions::Partitions;
 
 /// How often the trash of removed files is emptied.
 const TRASH_INTERVAL_MS: i64 = 1_000;
 
 /// Starts all jobs.
-pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
+pub(crate) fn start(partitions: &Arc<Partitions>) {
     every(partitions, |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS), Partitions::enforce_retention);
     every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), Partitions::flush_what_is_due);
     every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), Partitions::checkpoint);
@@ -23,7 +24,7 @@ pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
     every(partitions, |_| TRASH_INTERVAL_MS, |partitions| partitions.replicas.empty_trash(partitions.node.clock.now()));
     every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, Partitions::shrink_isrs);
     // 0 means never.
-    let snapshots = |values: &crate::config::Values| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
+    let snapshots = |values: &strandline_config::Values| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
         0 => i64::MAX,
         interval => interval,
     };
@@ -36,7 +37,7 @@ pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
 }
 
 /// Runs `job` each time the interval has passed. The interval may change between runs.
-fn every(partitions: &Arc<Partitions>, interval_ms: fn(&crate::config::Values) -> i64, job: fn(&Partitions)) {
+fn every(partitions: &Arc<Partitions>, interval_ms: fn(&strandline_config::Values) -> i64, job: fn(&Partitions)) {
     let partitions = partitions.clone();
     let shutdown = partitions.node.shutdown.clone();
     // Keeps the clock busy until the first wait.

@@ -9,21 +9,22 @@ pub(super) mod replication;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::metadata::configs::{ThrottledLists, log_config};
-use crate::broker::node::Node;
-use crate::broker::tiered::OldSegments;
-use crate::common::ids::{NodeId, Offset, TopicPartition, Uuid};
-use crate::config::{broker as broker_key, topic as topic_key};
-use crate::log::{LogConfig, LogStart};
-use crate::metadata::image::BrokerImage;
-use crate::metadata::{Image, plan};
-use crate::protocol::ErrorCode;
-use crate::replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
+use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
+use strandline_config::{broker as broker_key, topic as topic_key};
+use strandline_log::{LogConfig, LogStart};
+use strandline_metadata::image::BrokerImage;
+use strandline_metadata::{Image, plan};
+use strandline_protocol::ErrorCode;
+use strandline_replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
+
+use crate::metadata::ClusterMetadata;
+use crate::metadata::configs::{ThrottledLists, log_config};
+use crate::node::Node;
+use crate::tiered::OldSegments;
 
 /// The partitions of which this broker has a replica.
 #[derive(Debug)]
-pub(super) struct Partitions {
+pub struct Partitions {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,

@@ -9,32 +9,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::metadata::configs::throttle_rates;
-use crate::broker::partitions::Partitions;
-use crate::broker::peers::other_brokers::OtherBrokers;
-use crate::broker::peers::to_controller::ToController;
-use crate::common::ids::{NodeId, TopicPartition, Uuid};
-use crate::common::quota::Windows;
-use crate::config::broker as key;
-use crate::metadata::Image;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::alter_partition::{
+use strandline_common::ids::{NodeId, TopicPartition, Uuid};
+use strandline_common::quota::Windows;
+use strandline_config::broker as key;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData,
 };
-use crate::replica::{FetchLimits, FetcherOptions, IsrRequest, IsrState, OldRecords, ReplicaManager};
+use strandline_replica::{FetchLimits, FetcherOptions, IsrRequest, IsrState, OldRecords, ReplicaManager};
+use tokio::sync::mpsc;
+
+use crate::metadata::ClusterMetadata;
+use crate::metadata::configs::throttle_rates;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
+use crate::peers::to_controller::ToController;
 
 /// How many ISR changes one request contains at most.
 const TOGETHER: usize = 10_000;
 
 /// Starts the fetchers, and the task that sends ISR changes.
-pub(in crate::broker) fn start(
-    partitions: &Arc<Partitions>,
-    to_controller: &Arc<ToController>,
-    others: &Arc<OtherBrokers>,
-) {
+pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToController>, others: &Arc<OtherBrokers>) {
     let Partitions { node, metadata, replicas, .. } = &**partitions;
     let values = node.values();
     let millis = |number: i64| Duration::from_millis(u64::try_from(number).unwrap_or(0));
@@ -80,7 +76,7 @@ fn is_active(metadata: &ClusterMetadata, id: NodeId, epoch: i64) -> bool {
 
 impl Partitions {
     /// Returns whether the last attempts to fetch from a leader failed.
-    pub(in crate::broker) fn has_lost(&self, leader: NodeId) -> bool {
+    pub(crate) fn has_lost(&self, leader: NodeId) -> bool {
         self.replicas.has_lost(leader, self.node.socket_clock.monotonic())
     }
 
@@ -88,7 +84,7 @@ impl Partitions {
     /// broker forwards requests for the controller. Apache Kafka reports any unfenced broker, which may just have
     /// failed. librdkafka then waits for that broker, whereas this one is certainly up. If this broker is fenced,
     /// another one is reported.
-    pub(in crate::broker) fn controller_for_clients(&self, image: &Image) -> NodeId {
+    pub(crate) fn controller_for_clients(&self, image: &Image) -> NodeId {
         let live = || image.live_brokers().map(|broker| broker.id);
         if live().any(|id| id == self.node.id) {
             return self.node.id;
@@ -97,7 +93,7 @@ impl Partitions {
     }
 
     /// Requests the removal of followers that lagged for too long from the ISR (`replica.lag.time.max.ms`).
-    pub(in crate::broker) fn shrink_isrs(&self) {
+    pub(crate) fn shrink_isrs(&self) {
         self.replicas.shrink_isrs(self.node.clock.monotonic());
     }
 }

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
+use strandline_config::Values;
+use strandline_connection::{ClientError, Doors};
+use strandline_connection::{Connection, ConnectionOptions};
+use strandline_protocol::{ApiKey, Request, Str};
+use strandline_security::nodes;
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::node::Node;
-use crate::client::connection::{Connection, ConnectionOptions};
-use crate::client::{ClientError, Doors};
-use crate::common::ids::NodeId;
-use crate::config::Values;
-use crate::protocol::{ApiKey, Request, Str};
-use crate::security::nodes;
+use crate::metadata::ClusterMetadata;
+use crate::node::Node;
 
 /// How long connecting to a broker may take.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 
 /// The connections to other brokers.
 #[derive(Debug)]
-pub(in crate::broker) struct OtherBrokers {
+pub(crate) struct OtherBrokers {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     doors: Doors,
@@ -35,7 +35,7 @@ pub(in crate::broker) struct OtherBrokers {
 
 /// The reason why another broker did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::broker) enum NoAnswer {
+pub(crate) enum NoAnswer {
     /// It is not registered, or has no listener for brokers.
     #[error("broker {0} has no known address")]
     NoAddress(NodeId),
@@ -45,17 +45,17 @@ pub(in crate::broker) enum NoAnswer {
 }
 
 impl OtherBrokers {
-    pub(in crate::broker) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, doors: Doors) -> OtherBrokers {
+    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, doors: Doors) -> OtherBrokers {
         OtherBrokers { node, metadata, doors, connections: Mutex::default() }
     }
 
     /// Returns the way to other brokers.
-    pub(in crate::broker) fn doors(&self) -> &Doors {
+    pub(crate) fn doors(&self) -> &Doors {
         &self.doors
     }
 
     /// Connects with the certificates and keys of changed configs from now on.
-    pub(in crate::broker) fn follow(&self, values: &Values) {
+    pub(crate) fn follow(&self, values: &Values) {
         if let Err(error) = nodes::follow(&self.doors.security, values) {
             tracing::warn!(%error, "could not read changed certificates: the old ones stay in use");
         }
@@ -63,7 +63,7 @@ impl OtherBrokers {
 
     /// Returns the address at which another broker listens for brokers; `None` if it is not registered or has no
     /// listener with the same name as ours.
-    pub(in crate::broker) fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
+    pub(crate) fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         self.metadata.read(|image| {
             let endpoint = image.broker(id)?.endpoint(&self.node.inter_broker)?;
             Some((endpoint.host.clone(), endpoint.port))
@@ -71,7 +71,7 @@ impl OtherBrokers {
     }
 
     /// Sends a request to another broker, once.
-    pub(in crate::broker) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, NoAnswer> {
+    pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, NoAnswer> {
         let connection = self.connection_to(id, R::KEY).await?;
         // The other broker may itself wait for as long as a request may take.
         let within = 2 * self.node.request_timeout();

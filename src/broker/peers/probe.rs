@@ -8,9 +8,9 @@
 use std::io;
 use std::time::Duration;
 
-use crate::client::connection::{Connection, ConnectionOptions};
-use crate::client::{ClientError, Doors};
-use crate::protocol::Str;
+use strandline_connection::{ClientError, Doors};
+use strandline_connection::{Connection, ConnectionOptions};
+use strandline_protocol::Str;
 
 /// How long a listening process may take to respond.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const REST: Duration = Duration::from_millis(20);
 const NAME: Str = Str::from_static("controller-probe");
 
 /// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
-pub(in crate::broker) async fn is_gone(doors: &Doors, host: &str, port: u16) -> bool {
+pub(crate) async fn is_gone(doors: &Doors, host: &str, port: u16) -> bool {
     let asking = async {
         loop {
             let options = ConnectionOptions {
@@ -53,11 +53,11 @@ mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
+    use strandline_common::clock::ManualClock;
+    use strandline_common::transport::{BoxStream, Listener, Pending, Transport};
+    use strandline_security::Security;
 
     use super::*;
-    use crate::common::clock::ManualClock;
-    use crate::common::transport::{BoxStream, Listener, Pending, Transport};
-    use crate::security::Security;
 
     /// The results of the attempts to connect. The last one repeats.
     #[derive(Debug, Clone, Copy)]

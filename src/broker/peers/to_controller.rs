@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
+use strandline_connection::{ClientError, Doors};
+use strandline_connection::{Connection, ConnectionOptions};
+use strandline_controller::{Leadership, Voter};
+use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::node::Node;
-use crate::broker::{Reply, ReplyFuture};
-use crate::client::connection::{Connection, ConnectionOptions};
-use crate::client::{ClientError, Doors};
-use crate::common::ids::NodeId;
-use crate::controller::{Leadership, Voter};
-use crate::protocol::{ErrorCode, Request, Str, decode_response, encode_request};
+use crate::metadata::ClusterMetadata;
+use crate::node::Node;
+use crate::{Reply, ReplyFuture};
 
 /// How long connecting to a controller may take.
 const CONNECT: Duration = Duration::from_secs(1);
@@ -28,16 +28,16 @@ const CONNECT: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_millis(20);
 
 /// Answers requests on this node, through the same code as requests of other nodes.
-pub(in crate::broker) trait LocalController: std::fmt::Debug + Send + Sync {
+pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
     /// Answers the request in `frame`; `None` if this broker has stopped.
     fn answer(&self, frame: Bytes) -> Option<ReplyFuture>;
 }
 
 /// The way to the active controller.
 #[derive(Debug)]
-pub(in crate::broker) struct ToController {
-    pub(in crate::broker) node: Arc<Node>,
-    pub(in crate::broker) metadata: Arc<ClusterMetadata>,
+pub(crate) struct ToController {
+    pub(crate) node: Arc<Node>,
+    pub(crate) metadata: Arc<ClusterMetadata>,
     /// Answers the requests if this node is the active controller.
     local: Box<dyn LocalController>,
     connection: ControllerConnection,
@@ -45,7 +45,7 @@ pub(in crate::broker) struct ToController {
 
 /// The connection to the active controller.
 #[derive(Debug)]
-pub(in crate::broker) struct ControllerConnection {
+pub(crate) struct ControllerConnection {
     doors: Doors,
     connection: Mutex<Option<(NodeId, Arc<Connection>)>>,
     /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
@@ -57,7 +57,7 @@ pub(in crate::broker) struct ControllerConnection {
 }
 
 impl ControllerConnection {
-    pub(in crate::broker) fn new(doors: Doors, others: Vec<Voter>) -> ControllerConnection {
+    pub(crate) fn new(doors: Doors, others: Vec<Voter>) -> ControllerConnection {
         ControllerConnection {
             doors,
             connection: Mutex::default(),
@@ -95,7 +95,7 @@ impl ControllerConnection {
 
 /// The reason why the active controller did not answer.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::broker) enum Unanswered {
+pub(crate) enum Unanswered {
     /// This node knows of no leader.
     #[error("the quorum has no leader")]
     NoController,
@@ -108,7 +108,7 @@ pub(in crate::broker) enum Unanswered {
 }
 
 impl ToController {
-    pub(in crate::broker) fn new(
+    pub(crate) fn new(
         local: impl LocalController + 'static,
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
@@ -118,11 +118,7 @@ impl ToController {
     }
 
     /// Sends a request to the current active controller, once.
-    pub(in crate::broker) async fn try_once<R: Request>(
-        &self,
-        request: &R,
-        within: Duration,
-    ) -> Result<R::Response, Unanswered> {
+    pub(crate) async fn try_once<R: Request>(&self, request: &R, within: Duration) -> Result<R::Response, Unanswered> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
             return self.ask_self(request).await;
@@ -155,7 +151,7 @@ impl ToController {
     ///
     /// # Errors
     /// REQUEST_TIMED_OUT after `request.timeout.ms`; NOT_CONTROLLER when this broker stops.
-    pub(in crate::broker) async fn ask<R: Request>(
+    pub(crate) async fn ask<R: Request>(
         &self,
         request: &R,
         is_refused: impl Fn(&R::Response) -> bool,
@@ -206,7 +202,7 @@ impl ToController {
     }
 
     /// Waits until the next try may succeed.
-    pub(in crate::broker) async fn rest(&self) {
+    pub(crate) async fn rest(&self) {
         let mut leader = self.metadata.controller.leader();
         leader.mark_unchanged();
         tokio::select! {
@@ -222,9 +218,10 @@ const SIZE: usize = 4;
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::ids::Uuid;
+    use strandline_connection::testing::{FakeBroker, doors};
+
     use super::*;
-    use crate::client::testing::{FakeBroker, doors};
-    use crate::common::ids::Uuid;
 
     #[tokio::test]
     async fn requests_at_once_share_one_connection() {

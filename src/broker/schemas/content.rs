@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use strandline_common::ids::{Offset, Uuid};
+use strandline_protocol::ErrorCode;
+use strandline_record::{BatchError, batches};
+use strandline_registry::{Image, Record};
+use strandline_replica::{FetchError, Partition};
 
 use super::SchemaRegistry;
-use crate::common::ids::{Offset, Uuid};
-use crate::protocol::ErrorCode;
-use crate::record::{BatchError, batches};
-use crate::registry::{Image, Record};
-use crate::replica::{FetchError, Partition};
 
 /// How many bytes of the topic are read at a time.
 const LOAD: usize = 4 << 20;

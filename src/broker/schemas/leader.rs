@@ -10,17 +10,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_config::{Values, broker as key};
+use strandline_protocol::ErrorCode;
+use strandline_record::{BatchBuilder, BatchOptions};
+use strandline_registry::{Answer, Operation, Problem};
+use strandline_replica::Partition;
 
 use super::SchemaRegistry;
-use crate::broker::coordinators::topics::InternalTopic;
-use crate::config::{Values, broker as key};
-use crate::protocol::ErrorCode;
-use crate::record::{BatchBuilder, BatchOptions};
-use crate::registry::{Answer, Operation, Problem};
-use crate::replica::Partition;
+use crate::coordinators::topics::InternalTopic;
 
 /// The topic of the registry. It is no internal one: a registry of Confluent may use it too.
-pub(in crate::broker) const SCHEMAS: InternalTopic = InternalTopic {
+pub(crate) const SCHEMAS: InternalTopic = InternalTopic {
     name: "_schemas",
     key_type: -1,
     partitions: |_| 1,

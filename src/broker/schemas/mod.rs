@@ -18,17 +18,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::NodeId;
+use strandline_common::principal::Principal;
+use strandline_protocol::messages::schema_registry::SchemaRegistryRequest;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_registry::{Answer, Operation, Problem, Surroundings, routes};
 
 use super::access::Access;
 use super::node::Node;
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
 use super::peers::to_controller::ToController;
-use crate::common::ids::NodeId;
-use crate::common::principal::Principal;
-use crate::protocol::messages::schema_registry::SchemaRegistryRequest;
-use crate::protocol::{ErrorCode, Str};
-use crate::registry::{Answer, Operation, Problem, Surroundings, routes};
 use content::Content;
 
 pub(super) use leader::SCHEMAS;

@@ -16,12 +16,12 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use serde_json::Value;
+use strandline_common::principal::Principal;
+use strandline_protocol::acl::Operation as Permission;
+use strandline_registry::{Operation, Problem, Subject, definition, percent, routes};
 
 use super::{RegistryRequest, RegistryResponse, SchemaRegistry};
-use crate::broker::access::authorizer::Resource;
-use crate::common::principal::Principal;
-use crate::protocol::acl::Operation as Permission;
-use crate::registry::{Operation, Problem, Subject, definition, percent, routes};
+use crate::access::authorizer::Resource;
 
 /// The permission that an operation needs.
 enum Needed<'a> {

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_coordinator::share::ShareKey;
 
 use super::SharePartitions;
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::coordinator::share::ShareKey;
 
 /// The records that groups have given up on this broker. The counts remain while no member reads.
 #[derive(Debug, Default)]
@@ -25,13 +25,13 @@ impl GivenUp {
 
 impl SharePartitions {
     /// Returns how many records of a share partition are locked, and how many were given up.
-    pub(in crate::broker) fn counts(&self, key: &ShareKey) -> (i64, i64) {
+    pub(crate) fn counts(&self, key: &ShareKey) -> (i64, i64) {
         let locked = self.loaded(key).map_or(0, |led| led.locked());
         (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
     }
 
     /// Adds the counts of all share partitions, and forgets those of deleted topics.
-    pub(in crate::broker) fn add_metrics(&self, samples: &mut Samples) {
+    pub(crate) fn add_metrics(&self, samples: &mut Samples) {
         let mut keys: BTreeSet<ShareKey> = self.led.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());
         for key in keys {

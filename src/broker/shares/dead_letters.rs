@@ -12,19 +12,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::{NodeId, Offset};
+use strandline_config::{Values, share, topic as topic_key};
+use strandline_coordinator::share::partition::DeadLetters;
+use strandline_log::ReadError;
+use strandline_log::append::DECOMPRESSED_LIMIT;
+use strandline_metadata::plan::{self, CreateTopic};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{ErrorCode, Records, Str};
+use strandline_record::{BatchBuilder, BatchOptions, Header, batches};
 
 use super::SharePartitions;
 use super::led::LedShare;
-use crate::broker::tiered::RemoteFetch;
-use crate::common::ids::{NodeId, Offset};
-use crate::config::{Values, share, topic as topic_key};
-use crate::coordinator::share::partition::DeadLetters;
-use crate::log::ReadError;
-use crate::log::append::DECOMPRESSED_LIMIT;
-use crate::metadata::plan::{self, CreateTopic};
-use crate::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use crate::protocol::{ErrorCode, Records, Str};
-use crate::record::{BatchBuilder, BatchOptions, Header, batches};
+use crate::tiered::RemoteFetch;
 
 /// The first and the longest delay between two attempts.
 const REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -48,7 +48,7 @@ enum Obstacle {
 /// A partition of the dead-letter topic.
 struct Grave {
     topic: String,
-    topic_id: crate::common::ids::Uuid,
+    topic_id: strandline_common::ids::Uuid,
     partition: i32,
     leader: NodeId,
 }

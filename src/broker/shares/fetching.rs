@@ -3,36 +3,37 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::Uuid;
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::partition::MemberId;
+use strandline_coordinator::share::partition::acquire::Wanted;
+use strandline_protocol::ErrorCode;
+use strandline_replica::Waiter;
+
 use super::led::{Haul, LedShare};
 use super::{SharePartitions, sessions};
-use crate::broker::tiered::WAIT_WITH_OTHERS;
-use crate::common::ids::Uuid;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::partition::MemberId;
-use crate::coordinator::share::partition::acquire::Wanted;
-use crate::protocol::ErrorCode;
-use crate::replica::Waiter;
+use crate::tiered::WAIT_WITH_OTHERS;
 
 /// The parameters of a ShareFetch.
 #[derive(Debug)]
-pub(in crate::broker) struct ShareFetch<'a> {
-    pub(in crate::broker) group_id: &'a str,
-    pub(in crate::broker) member: MemberId,
+pub(crate) struct ShareFetch<'a> {
+    pub(crate) group_id: &'a str,
+    pub(crate) member: MemberId,
     /// The epoch of the request in its session.
-    pub(in crate::broker) epoch: i32,
+    pub(crate) epoch: i32,
     /// The partitions to read, in this order.
-    pub(in crate::broker) partitions: &'a [(Uuid, i32)],
-    pub(in crate::broker) wanted: Wanted,
-    pub(in crate::broker) min_bytes: usize,
-    pub(in crate::broker) max_bytes: usize,
-    pub(in crate::broker) max_wait: Duration,
+    pub(crate) partitions: &'a [(Uuid, i32)],
+    pub(crate) wanted: Wanted,
+    pub(crate) min_bytes: usize,
+    pub(crate) max_bytes: usize,
+    pub(crate) max_wait: Duration,
 }
 
 /// What a partition has for the member.
 #[derive(Debug)]
-pub(in crate::broker) struct Delivery {
-    pub(in crate::broker) partition: (Uuid, i32),
-    pub(in crate::broker) found: Result<Haul, ErrorCode>,
+pub(crate) struct Delivery {
+    pub(crate) partition: (Uuid, i32),
+    pub(crate) found: Result<Haul, ErrorCode>,
 }
 
 /// A place in the queues of several partitions. It is given up when this value is dropped.
@@ -49,7 +50,7 @@ impl Drop for Place {
 
 impl SharePartitions {
     /// Locks records for a member. If there are none, it waits. The result has the partitions with records or an error.
-    pub(in crate::broker) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<Delivery> {
+    pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<Delivery> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
@@ -138,7 +139,7 @@ impl SharePartitions {
     }
 
     /// Ends the session of a member after its last request.
-    pub(in crate::broker) fn close(&self, group_id: &str, member_id: &str, epoch: i32) {
+    pub(crate) fn close(&self, group_id: &str, member_id: &str, epoch: i32) {
         if epoch == sessions::LAST {
             self.sessions.end(group_id, member_id);
             self.release(group_id, member_id);

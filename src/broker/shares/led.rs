@@ -15,24 +15,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::task::noop_waker_ref;
 use parking_lot::Mutex;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_config::{Values, share};
+use strandline_coordinator::ReplyToken;
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::partition::acknowledge::Acknowledgement;
+use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, Wanted};
+use strandline_coordinator::share::partition::{
+    DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
+};
+use strandline_coordinator::share::records::Update;
+use strandline_log::AbortedTxn;
+use strandline_metadata::plan;
+use strandline_protocol::ErrorCode;
+use strandline_record::{Batches, batches};
+use strandline_replica::{FetchFrom, Partition, Waiter};
 use tokio::sync::{Notify, oneshot};
 
 use super::SharePartitions;
-use crate::broker::coordinators::LoadedState;
-use crate::broker::tiered::{OldSegments, RemoteFetch, RemoteRecords};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::config::{Values, share};
-use crate::coordinator::ReplyToken;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::partition::acknowledge::Acknowledgement;
-use crate::coordinator::share::partition::acquire::{Acquired, LogBatch, Wanted};
-use crate::coordinator::share::partition::{DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange};
-use crate::coordinator::share::records::Update;
-use crate::log::AbortedTxn;
-use crate::metadata::plan;
-use crate::protocol::ErrorCode;
-use crate::record::{Batches, batches};
-use crate::replica::{FetchFrom, Partition, Waiter};
+use crate::coordinators::LoadedState;
+use crate::tiered::{OldSegments, RemoteFetch, RemoteRecords};
 
 /// How often a change is sent to the share coordinator before its members get an error.
 const ATTEMPTS: usize = 8;
@@ -43,9 +45,9 @@ const READS: usize = 16;
 
 /// A share partition that this broker leads.
 #[derive(Debug)]
-pub(in crate::broker) struct LedShare {
-    pub(in crate::broker) key: ShareKey,
-    pub(in crate::broker) partition: Arc<Partition>,
+pub(crate) struct LedShare {
+    pub(crate) key: ShareKey,
+    pub(crate) partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
     shares: Weak<SharePartitions>,
@@ -72,7 +74,7 @@ struct LedState {
 }
 
 /// Records that only the object store has.
-pub(in crate::broker) struct OldRecords {
+pub(crate) struct OldRecords {
     /// The offset from which they were read.
     offset: Offset,
     found: RemoteRecords,
@@ -80,10 +82,10 @@ pub(in crate::broker) struct OldRecords {
 
 /// Records that are locked for a member.
 #[derive(Debug)]
-pub(in crate::broker) struct Haul {
+pub(crate) struct Haul {
     /// Whole batches of the log. They may have records for others.
-    pub(in crate::broker) records: Bytes,
-    pub(in crate::broker) ranges: Vec<Acquired>,
+    pub(crate) records: Bytes,
+    pub(crate) ranges: Vec<Acquired>,
 }
 
 impl LedShare {
@@ -155,7 +157,7 @@ impl LedShare {
     }
 
     /// Returns how long records are locked, in milliseconds.
-    pub(in crate::broker) fn lock_ms(&self) -> i64 {
+    pub(crate) fn lock_ms(&self) -> i64 {
         self.state.lock().machine.lock_ms()
     }
 
@@ -170,7 +172,7 @@ impl LedShare {
     }
 
     /// Handles acknowledgements, and waits until they are in the log of the share coordinator.
-    pub(in crate::broker) async fn acknowledge(
+    pub(crate) async fn acknowledge(
         self: &Arc<Self>,
         member_id: &str,
         acknowledgements: &[Acknowledgement],
@@ -204,7 +206,7 @@ impl LedShare {
     }
 
     /// Locks records for a member: of `old` if they are next. `None` if there are none, or fewer than `min_bytes`.
-    pub(in crate::broker) fn acquire(
+    pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
         wanted: Wanted,
@@ -446,7 +448,7 @@ impl LedShare {
 
 impl SharePartitions {
     /// Returns how long the records of a group are locked, in milliseconds.
-    pub(in crate::broker) fn lock_ms(&self, group_id: &str) -> i64 {
+    pub(crate) fn lock_ms(&self, group_id: &str) -> i64 {
         share::time(&self.group_values(group_id), share::GROUP_RECORD_LOCK_DURATION_MS)
     }
 

@@ -8,12 +8,12 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_coordinator::partition_for;
+use strandline_protocol::Str;
+use strandline_protocol::messages::share_group_describe::ShareGroupDescribeRequest;
 
 use super::SharePartitions;
-use crate::broker::coordinators::topics::OFFSETS;
-use crate::coordinator::partition_for;
-use crate::protocol::Str;
-use crate::protocol::messages::share_group_describe::ShareGroupDescribeRequest;
+use crate::coordinators::topics::OFFSETS;
 
 /// How long an answer of another broker is used.
 const FRESH: Duration = Duration::from_secs(3);
@@ -28,7 +28,7 @@ pub(super) struct Members {
 
 impl SharePartitions {
     /// Returns whether a share group has this member.
-    pub(in crate::broker) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
+    pub(crate) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
         let coordinator = self.groups.metadata.read(|image| {
             let count = i32::try_from(image.topic(OFFSETS.name)?.partitions.len()).ok()?;
             Some(image.partition(OFFSETS.name, partition_for(group_id, count))?.leader)

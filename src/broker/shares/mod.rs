@@ -23,22 +23,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{LeaderEpoch, Uuid};
+use strandline_config::share;
+use strandline_coordinator::share::ShareKey;
+use strandline_protocol::ErrorCode;
+use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
+use self::counts::GivenUp;
+use self::members::Members;
+use self::sessions::ShareSessions;
 use super::Node;
 use super::coordinators::{Coordinators, Groups, ShareStates};
 use super::partitions::Partitions;
 use super::peers::other_brokers::OtherBrokers;
 use super::peers::to_controller::ToController;
-use crate::common::ids::{LeaderEpoch, Uuid};
-use crate::config::share;
-use crate::coordinator::share::ShareKey;
-use crate::protocol::ErrorCode;
-use crate::replica::Partition;
-
-use self::counts::GivenUp;
-use self::members::Members;
-use self::sessions::ShareSessions;
 
 pub(super) use self::fetching::{Delivery, ShareFetch};
 pub(super) use self::led::LedShare;

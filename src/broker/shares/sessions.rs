@@ -12,18 +12,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-
-use crate::common::ids::Uuid;
-use crate::coordinator::share::partition::MemberId;
-use crate::protocol::ErrorCode;
-use crate::replica::Waiter;
+use strandline_common::ids::Uuid;
+use strandline_coordinator::share::partition::MemberId;
+use strandline_protocol::ErrorCode;
+use strandline_replica::Waiter;
 
 /// The epoch of a member's last request.
-pub(in crate::broker) const LAST: i32 = -1;
+pub(crate) const LAST: i32 = -1;
 
 /// The sessions of all members that read from this broker, by group and member.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct ShareSessions {
+pub(crate) struct ShareSessions {
     sessions: Mutex<BTreeMap<String, HashMap<MemberId, Session>>>,
 }
 
@@ -40,18 +39,18 @@ struct Session {
 
 /// A request that was accepted.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::broker) struct Accepted {
-    pub(in crate::broker) member: MemberId,
+pub(crate) struct Accepted {
+    pub(crate) member: MemberId,
     /// The partitions to read, in this order.
-    pub(in crate::broker) partitions: Vec<(Uuid, i32)>,
+    pub(crate) partitions: Vec<(Uuid, i32)>,
 }
 
 /// The changes in a ShareFetch request.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Changes {
-    pub(in crate::broker) added: Vec<(Uuid, i32)>,
-    pub(in crate::broker) forgotten: Vec<(Uuid, i32)>,
-    pub(in crate::broker) has_acknowledgements: bool,
+pub(crate) struct Changes {
+    pub(crate) added: Vec<(Uuid, i32)>,
+    pub(crate) forgotten: Vec<(Uuid, i32)>,
+    pub(crate) has_acknowledgements: bool,
 }
 
 impl ShareSessions {
@@ -59,7 +58,7 @@ impl ShareSessions {
     ///
     /// # Errors
     /// The client opens a new session, except after INVALID_REQUEST.
-    pub(in crate::broker) fn fetch(
+    pub(crate) fn fetch(
         &self,
         (group_id, member_id): (&str, &str),
         epoch: i32,
@@ -106,7 +105,7 @@ impl ShareSessions {
     ///
     /// # Errors
     /// INVALID_SHARE_SESSION_EPOCH, SHARE_SESSION_NOT_FOUND.
-    pub(in crate::broker) fn acknowledge(&self, group_id: &str, member_id: &str, epoch: i32) -> Result<(), ErrorCode> {
+    pub(crate) fn acknowledge(&self, group_id: &str, member_id: &str, epoch: i32) -> Result<(), ErrorCode> {
         if epoch == 0 {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
         }
@@ -126,7 +125,7 @@ impl ShareSessions {
     }
 
     /// Ends a session.
-    pub(in crate::broker) fn end(&self, group_id: &str, member_id: &str) {
+    pub(crate) fn end(&self, group_id: &str, member_id: &str) {
         let mut sessions = self.sessions.lock();
         if let Some(members) = sessions.get_mut(group_id) {
             members.remove(member_id);

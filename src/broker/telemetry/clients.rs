@@ -13,10 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
+
 use super::otlp::Point;
 use super::subscriptions::{Requested, Sender, Subscriptions};
-use crate::common::ids::Uuid;
-use crate::protocol::ErrorCode;
 
 /// The shortest time after which a client is forgotten.
 const LEAST_AGE: Duration = Duration::from_secs(60);

@@ -15,18 +15,17 @@ mod subscriptions;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use strandline_common::ids::Uuid;
+use strandline_common::metrics::Count;
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_config::broker as key;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::push_telemetry::PushTelemetryRequest;
+use strandline_record::Codec;
+use strandline_record::compression::decompress;
 
 use super::metadata::ClusterMetadata;
-use crate::common::ids::Uuid;
-use crate::common::metrics::Count;
-use crate::common::metrics::samples::Samples;
-use crate::common::metrics::table::Metric;
-use crate::config::broker as key;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::push_telemetry::PushTelemetryRequest;
-use crate::record::Codec;
-use crate::record::compression::decompress;
-
 use clients::{Clients, Push, joined};
 use subscriptions::Subscriptions;
 pub(super) use subscriptions::{Requested, Sender};

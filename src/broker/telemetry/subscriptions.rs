@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex::Regex;
+use strandline_common::ids::Uuid;
+use strandline_config::Values;
+use strandline_config::client_metrics::{self as key, Trait};
+use strandline_metadata::{Image, ResourceType, plan};
 
-use crate::broker::Connection;
-use crate::common::ids::Uuid;
-use crate::config::Values;
-use crate::config::client_metrics::{self as key, Trait};
-use crate::metadata::{Image, ResourceType, plan};
+use crate::Connection;
 
 /// The name that means all metrics.
 const ALL: &str = "*";
 
 /// What is known of a client from its connection.
 #[derive(Debug, Clone)]
-pub(in crate::broker) struct Sender {
+pub(crate) struct Sender {
     pub(super) client_id: String,
     /// The name and the version of its library; empty if unknown.
     pub(super) software: (String, String),
@@ -27,7 +27,7 @@ pub(in crate::broker) struct Sender {
 
 impl Sender {
     /// Returns the client of a connection.
-    pub(in crate::broker) fn of(connection: &Connection, client_id: String) -> Sender {
+    pub(crate) fn of(connection: &Connection, client_id: String) -> Sender {
         let software = connection.software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
         Sender { client_id, software, address: connection.peer, connection: connection.id }
@@ -47,13 +47,13 @@ impl Sender {
 
 /// What a client must push.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::broker) struct Requested {
+pub(crate) struct Requested {
     /// Differs if anything else differs. The same on all brokers.
-    pub(in crate::broker) subscription_id: i32,
+    pub(crate) subscription_id: i32,
     /// How often.
-    pub(in crate::broker) interval_ms: i32,
+    pub(crate) interval_ms: i32,
     /// The beginnings of the metrics' names, or `*`.
-    pub(in crate::broker) metrics: Vec<String>,
+    pub(crate) metrics: Vec<String>,
 }
 
 impl Requested {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use strandline_config::Values;
+use strandline_metadata::records::ConfigRecord;
+use strandline_metadata::{Image, MetadataRecord, ResourceType};
+
 use super::clients::{MOST_VALUES_OF_ONE, Value};
 use super::otlp::tests::message;
 use super::*;
-use crate::config::Values;
-use crate::metadata::records::ConfigRecord;
-use crate::metadata::{Image, MetadataRecord, ResourceType};
 
 const ONE: Uuid = Uuid([1; 16]);
 

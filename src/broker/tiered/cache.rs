@@ -21,16 +21,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use strandline_common::ids::Offset;
+use strandline_common::shutdown::Shutdown;
+use strandline_log::fs::SharedFs;
+use strandline_tiered::object::Tail;
+use strandline_tiered::{Files, RemoteSegment, SegmentReader, StoreError};
 use tokio::sync::Semaphore;
 
 use super::loading::{self, Loading};
 use super::traffic::{Direction, Traffic};
-use crate::common::ids::Offset;
-use crate::common::shutdown::Shutdown;
-use crate::log::fs::SharedFs;
-use crate::tiered::object::Tail;
-use crate::tiered::{Files, RemoteSegment, SegmentReader, StoreError};
-
 use ahead::ReadsAhead;
 use chunk_files::{ChunkFiles, StoredChunk};
 use folder::Memory;

@@ -8,22 +8,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::clock::Turn;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_config::{broker as key, topic as topic_key};
+use strandline_log::{LogConfig, StorageError};
+use strandline_metadata::image::TopicImage;
+use strandline_metadata::{ResourceType, plan};
+use strandline_replica::Partition;
+use strandline_tiered::object::SegmentObject;
+use strandline_tiered::state::TopicInfo;
+use strandline_tiered::{
+    Local, Outcome, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, Task,
+};
 
 use super::{Direction, OldSegments, is_tiered, key_of};
-use crate::broker::partitions::Partitions;
-use crate::common::clock::Turn;
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::config::{broker as key, topic as topic_key};
-use crate::log::{LogConfig, StorageError};
-use crate::metadata::image::TopicImage;
-use crate::metadata::{ResourceType, plan};
-use crate::replica::Partition;
-use crate::tiered::object::SegmentObject;
-use crate::tiered::state::TopicInfo;
-use crate::tiered::{Local, Outcome, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, Task};
+use crate::partitions::Partitions;
 
 /// Starts the periodic work, if there is a store.
-pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
+pub(crate) fn start(partitions: &Arc<Partitions>) {
     let Some(old) = partitions.old_segments.clone() else { return };
     let partitions = partitions.clone();
     let (clock, shutdown) = (old.node.clock.clone(), old.node.shutdown.clone());
@@ -57,7 +59,7 @@ pub(in crate::broker) fn start(partitions: &Arc<Partitions>) {
 ///
 /// # Errors
 /// File system errors.
-pub(in crate::broker) fn examined(
+pub fn examined(
     partition: &Partition,
     topic: TopicInfo,
     stored_end: Option<Offset>,
@@ -87,7 +89,7 @@ pub(in crate::broker) fn examined(
 }
 
 /// Applies to the log what its manager knows to be in the store.
-pub(in crate::broker) fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
+pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     let (Some(state), Some(copied_to)) = (manager.state(), manager.copied_to()) else { return };
     partition.with_log(|log| log.set_copied_to(copied_to));
     // What is neither in the store nor on this disk was deleted. A killed leader may have forgotten that.
@@ -151,7 +153,7 @@ impl OldSegments {
     /// Returns whether the topic is no longer tiered, and its objects must go.
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
         let (topic, key) = (&partition.id().topic, topic_key::REMOTE_LOG_DELETE_ON_DISABLE);
-        let configured = |image: &crate::metadata::Image| image.configs(ResourceType::Topic, topic).is_some();
+        let configured = |image: &strandline_metadata::Image| image.configs(ResourceType::Topic, topic).is_some();
         self.metadata
             .read(|image| configured(image) && plan::topic_values(image, &self.node.values(), topic).0.get(key))
     }

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use strandline_common::ids::Uuid;
+use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
+use strandline_tiered::{PartitionName, names};
 
 use super::{Direction, OldSegments};
-use crate::common::ids::Uuid;
-use crate::log::fs::{Durability, SharedFs, read_file, replace_file};
-use crate::tiered::{PartitionName, names};
 
 /// The file with the folders of deleted topics, one a line.
 const FILE: &str = "deleted-tiered-topics";
@@ -50,7 +50,7 @@ impl DeletedTopics {
 
 impl OldSegments {
     /// Notes that a topic was deleted. Blocks on the disk.
-    pub(in crate::broker) fn topic_deleted(&self, topic: &str, topic_id: Uuid) {
+    pub(crate) fn topic_deleted(&self, topic: &str, topic_id: Uuid) {
         let cluster_id = self.node.cluster_id.to_string();
         let name = PartitionName { cluster_id, topic: topic.to_owned(), topic_id, partition: 0 };
         self.deleted.change(|folders| _ = folders.insert(name.topic_folder()));

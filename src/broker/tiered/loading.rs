@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use strandline_common::shutdown::Shutdown;
+use strandline_tiered::StoreError;
 use tokio::sync::oneshot;
-
-use crate::common::shutdown::Shutdown;
-use crate::tiered::StoreError;
 
 /// The result of a read. Each clone gets it.
 pub(super) type Loading<T> = Shared<BoxFuture<'static, Result<T, Arc<StoreError>>>>;

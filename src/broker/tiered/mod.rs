@@ -2,7 +2,7 @@
 //!
 //! | to know | read |
 //! |---|---|
-//! | what is copied and deleted next | [`manager`](crate::tiered::manager), a state machine; `copying` carries its tasks out |
+//! | what is copied and deleted next | [`manager`](strandline_tiered::manager), a state machine; `copying` carries its tasks out |
 //! | how a fetch gets records from the store | `reading`, through a `cache` |
 //! | which segments a partition has in the store | `states` |
 //! | how a log without records continues behind the store | `starting` |
@@ -24,22 +24,22 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use strandline_common::ids::Uuid;
+use strandline_config::{Values, broker as key, topic as topic_key};
+use strandline_log::fs::SharedFs;
+use strandline_metadata::{Image, ResourceType};
+use strandline_replica::Partition;
+use strandline_store::Store;
+use strandline_tiered::{Files, RemoteLogManager, RemoteState};
 
 use super::metadata::ClusterMetadata;
 use super::node::Node;
-use crate::common::ids::Uuid;
-use crate::config::{Values, broker as key, topic as topic_key};
-use crate::log::fs::SharedFs;
-use crate::metadata::{Image, ResourceType};
-use crate::replica::Partition;
-use crate::store::Store;
-use crate::tiered::{Files, RemoteLogManager, RemoteState};
 
 pub(super) use copying::start;
-#[cfg(test)]
-pub(super) use copying::{apply_to_log, examined};
+#[cfg(feature = "test-util")]
+pub use copying::{apply_to_log, examined};
 pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
-pub(in crate::broker) use traffic::{Counts, Direction, Traffic};
+pub(crate) use traffic::{Counts, Direction, Traffic};
 
 use cache::SegmentCache;
 use starting::Starts;

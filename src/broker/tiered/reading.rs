@@ -4,38 +4,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_config::broker as key;
+use strandline_log::{AbortedTxn, TimestampOffset};
+use strandline_protocol::ErrorCode;
+use strandline_record::batches;
+use strandline_replica::Partition;
+use strandline_tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 use super::{Direction, OldSegments};
-use crate::common::ids::{Offset, Timestamp};
-use crate::config::broker as key;
-use crate::log::{AbortedTxn, TimestampOffset};
-use crate::protocol::ErrorCode;
-use crate::record::batches;
-use crate::replica::Partition;
-use crate::tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
 
 /// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
 /// folder. A read that takes longer goes on, and the next request gets its result.
-pub(in crate::broker) const WAIT_WITH_OTHERS: Duration = Duration::from_millis(25);
+pub(crate) const WAIT_WITH_OTHERS: Duration = Duration::from_millis(25);
 
 /// Records from the store.
 #[derive(Debug, Clone, Default)]
-pub(in crate::broker) struct RemoteRecords {
+pub(crate) struct RemoteRecords {
     /// Whole batches, as they were written.
-    pub(in crate::broker) records: Bytes,
+    pub(crate) records: Bytes,
     /// The aborted transactions in them, for committed reads.
-    pub(in crate::broker) aborted: Vec<AbortedTxn>,
+    pub(crate) aborted: Vec<AbortedTxn>,
 }
 
 /// What a fetch wants from one partition.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::broker) struct RemoteFetch {
+pub(crate) struct RemoteFetch {
     /// The first offset.
-    pub(in crate::broker) offset: Offset,
+    pub(crate) offset: Offset,
     /// The most bytes, except that one batch is always returned.
-    pub(in crate::broker) max_bytes: usize,
+    pub(crate) max_bytes: usize,
     /// Whether to look for aborted transactions.
-    pub(in crate::broker) read_committed: bool,
+    pub(crate) read_committed: bool,
 }
 
 impl OldSegments {
@@ -44,11 +44,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read.
-    pub(in crate::broker) async fn fetch(
-        &self,
-        partition: &Partition,
-        wanted: RemoteFetch,
-    ) -> Result<RemoteRecords, ErrorCode> {
+    pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
         if self.traffic.free_at(Direction::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
@@ -72,7 +68,7 @@ impl OldSegments {
     }
 
     /// Returns how long a client's request waits for the store (`remote.fetch.max.wait.ms`).
-    pub(in crate::broker) fn fetch_wait(&self) -> Duration {
+    pub(crate) fn fetch_wait(&self) -> Duration {
         Duration::from_millis(u64::try_from(self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS)).unwrap_or(0))
     }
 
@@ -141,7 +137,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT at the `deadline` on the clock of sockets.
-    pub(in crate::broker) async fn find_time(
+    pub(crate) async fn find_time(
         &self,
         partition: &Partition,
         timestamp: Timestamp,
@@ -154,7 +150,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// As [`OldSegments::find_time`].
-    pub(in crate::broker) async fn largest_timestamp(
+    pub(crate) async fn largest_timestamp(
         &self,
         partition: &Partition,
         deadline: Duration,
@@ -167,11 +163,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// As [`OldSegments::find_time`].
-    pub(in crate::broker) async fn remote_size(
-        &self,
-        partition: &Partition,
-        deadline: Duration,
-    ) -> Result<i64, ErrorCode> {
+    pub(crate) async fn remote_size(&self, partition: &Partition, deadline: Duration) -> Result<i64, ErrorCode> {
         let (start, end) = (partition.log_start_offset(), partition.local_log_start_offset());
         if start >= end {
             return Ok(0);
@@ -189,7 +181,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// As [`OldSegments::find_time`].
-    pub(in crate::broker) async fn copied_to(
+    pub(crate) async fn copied_to(
         &self,
         partition: &Partition,
         deadline: Duration,

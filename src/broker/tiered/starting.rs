@@ -8,13 +8,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use strandline_log::LogStart;
+use strandline_protocol::ErrorCode;
+use strandline_replica::{Partition, PartitionSpec};
+use strandline_tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
+
 use super::loading::{self, Loading};
 use super::{Key, OldSegments};
-use crate::common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
-use crate::log::LogStart;
-use crate::protocol::ErrorCode;
-use crate::replica::{Partition, PartitionSpec};
-use crate::tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
 
 /// How the logs of leaders without records begin. A start is `None` if the store has no records either.
 #[derive(Default)]
@@ -39,10 +40,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or cannot be read.
-    pub(in crate::broker) async fn start_of(
-        self: &Arc<Self>,
-        spec: &PartitionSpec,
-    ) -> Result<Option<LogStart>, ErrorCode> {
+    pub(crate) async fn start_of(self: &Arc<Self>, spec: &PartitionSpec) -> Result<Option<LogStart>, ErrorCode> {
         if self.is_new(spec.topic_id, spec.leader_epoch) {
             return Ok(None);
         }
@@ -53,7 +51,7 @@ impl OldSegments {
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or if the store or the disk cannot be read.
-    pub(in crate::broker) async fn fill(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
+    pub(crate) async fn fill(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
         let epoch = partition.leader_epoch();
         let is_empty = partition.log_end_offset() == 0;
         let may_lack = is_empty && !self.is_new(partition.topic_id(), epoch) && partition.is_leader();
@@ -70,11 +68,7 @@ impl OldSegments {
     }
 
     /// Returns how the log of a follower without records begins, if the leader's first record on disk is `offset`.
-    pub(in crate::broker) async fn start_behind(
-        &self,
-        partition: &Partition,
-        offset: Offset,
-    ) -> Result<LogStart, String> {
+    pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<LogStart, String> {
         let has = |state: &RemoteState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, has).await.map_err(|error| error.to_string())?;
         let name = self.states.name(partition.id(), partition.topic_id());

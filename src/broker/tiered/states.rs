@@ -7,15 +7,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_metadata::Image;
+use strandline_replica::Partition;
+use strandline_tiered::{Files, PartitionName, RemoteState, StoreError};
 
 use super::loading::{self, Loading};
 use super::{Key, key_of};
-use crate::broker::metadata::ClusterMetadata;
-use crate::broker::node::Node;
-use crate::common::ids::{TopicPartition, Uuid};
-use crate::metadata::Image;
-use crate::replica::Partition;
-use crate::tiered::{Files, PartitionName, RemoteState, StoreError};
+use crate::metadata::ClusterMetadata;
+use crate::node::Node;
 
 /// The states of all partitions.
 pub(super) struct States {

@@ -12,24 +12,24 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
+use strandline_common::clock::{Clock, ManualClock, SystemClock};
+use strandline_common::metrics::Metrics;
+use strandline_common::transport::Tcp;
+use strandline_config::Values;
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
+use strandline_store::Store;
+use strandline_store::faulty::{Fate, FaultyStore};
 
 use super::Direction;
-use crate::broker::{Broker, BrokerOptions, Listener, Reply};
-use crate::common::clock::{Clock, ManualClock, SystemClock};
-use crate::common::metrics::Metrics;
-use crate::common::transport::Tcp;
-use crate::config::Values;
-use crate::log::fs::FileSystem;
-use crate::log::fs::memory::MemoryFs;
-use crate::metadata::records::BrokerEndpoint;
-use crate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use crate::protocol::messages::delete_topics::DeleteTopicsRequest;
-use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use crate::protocol::{ErrorCode, Request, Str, decode_response, encode_request};
-use crate::record::{BatchBuilder, BatchOptions, batches};
-use crate::store::Store;
-use crate::store::faulty::{Fate, FaultyStore};
+use crate::{Broker, BrokerOptions, Listener, Reply};
 
 const NOW: i64 = 1_700_000_000_000;
 /// The property of a broker in tests that wait until it gives up on the store.
@@ -207,6 +207,7 @@ async fn open(
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
+        tables: None,
         object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), url)),
     };
     let broker = Broker::open(options).await.unwrap();

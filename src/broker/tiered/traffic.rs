@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::common::quota::{Quota, Windows};
-use crate::config::{Values, broker as key};
-use crate::tiered::names;
+use strandline_common::quota::{Quota, Windows};
+use strandline_config::{Values, broker as key};
+use strandline_tiered::names;
 
 /// What is done with the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::broker) enum Direction {
+pub(crate) enum Direction {
     /// Segments are copied to it.
     Copy,
     /// Records are read from it.
@@ -22,14 +21,14 @@ pub(in crate::broker) enum Direction {
 
 /// What was transferred for a topic in one direction.
 #[derive(Debug, Default, Clone, Copy)]
-pub(in crate::broker) struct Counts {
-    pub(in crate::broker) bytes: u64,
-    pub(in crate::broker) requests: u64,
-    pub(in crate::broker) errors: u64,
+pub(crate) struct Counts {
+    pub(crate) bytes: u64,
+    pub(crate) requests: u64,
+    pub(crate) errors: u64,
 }
 
 impl Counts {
-    pub(in crate::broker) fn add(&mut self, other: &Counts) {
+    pub(crate) fn add(&mut self, other: &Counts) {
         self.bytes += other.bytes;
         self.requests += other.requests;
         self.errors += other.errors;
@@ -38,7 +37,7 @@ impl Counts {
 
 /// The traffic between this broker and the store.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Traffic {
+pub(crate) struct Traffic {
     quotas: [Mutex<Quota>; 3],
     /// By topic.
     counts: Mutex<BTreeMap<String, [Counts; 3]>>,
@@ -103,7 +102,7 @@ impl Traffic {
     }
 
     /// Returns what was transferred for each topic so far, by direction.
-    pub(in crate::broker) fn counts(&self) -> BTreeMap<String, [Counts; 3]> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, [Counts; 3]> {
         self.counts.lock().clone()
     }
 }

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::log::producer_state::BatchMetadata;
-use crate::log::{
+use strandline_log::producer_state::BatchMetadata;
+use strandline_log::{
     checkpoint, leader_epoch::LeaderEpochs, partition_metadata, producer_history, producer_snapshot, transaction_index,
 };
 

@@ -6,9 +6,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::common::ids::Offset;
-use crate::log::offset_index::{self, OffsetIndex};
-use crate::log::time_index::{self, TimeIndex};
+use strandline_common::ids::Offset;
+use strandline_log::offset_index::{self, OffsetIndex};
+use strandline_log::time_index::{self, TimeIndex};
 
 use super::super::Failure;
 use super::super::output::counted;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-use crate::common::ids::Offset;
-use crate::record::{
+use strandline_common::ids::Offset;
+use strandline_record::{
     Batch, BatchError, Body, ControlType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
     batch::increment_sequence,
 };

@@ -1,13 +1,13 @@
 //! Access control lists: create, describe and delete entries.
 
-use crate::client::Result;
-use crate::protocol::acl::{ANY, Acl, AclFilter, Operation, PatternType, Permission, ResourceKind};
-use crate::protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use crate::protocol::messages::describe_acls::DescribeAclsRequest;
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::acl::{ANY, Acl, AclFilter, Operation, PatternType, Permission, ResourceKind};
+use strandline_protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
+use strandline_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use strandline_protocol::messages::describe_acls::DescribeAclsRequest;
+use strandline_protocol::{ErrorCode, Str};
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::Result;
 
 impl Admin {
     /// Creates entries. An entry that exists already is not an error.

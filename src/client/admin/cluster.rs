@@ -1,14 +1,14 @@
 //! The cluster itself: its brokers and their log directories.
 
-use crate::client::metadata::BrokerView;
-use crate::client::network::Wanted;
-use crate::client::{Result, offsets};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::ApiKey;
-use crate::protocol::messages::describe_cluster::DescribeClusterRequest;
-use crate::protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::ApiKey;
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
 
 use super::{Admin, Each, outcome};
+use crate::metadata::BrokerView;
+use crate::network::Wanted;
+use crate::{Result, offsets};
 
 /// The first version of DescribeCluster that can return fenced brokers.
 const WITH_FENCED: i16 = 2;

@@ -1,14 +1,14 @@
 //! Configs of topics, brokers and groups.
 
-use crate::client::Result;
-use crate::common::ids::NodeId;
-use crate::protocol::Str;
-use crate::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use crate::protocol::messages::incremental_alter_configs::{
+use strandline_common::ids::NodeId;
+use strandline_protocol::Str;
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::Result;
 
 /// A resource that has configs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,13 +1,13 @@
 //! Describes consumer groups whose partitions the broker assigns (KIP-848). DescribeGroups does not know them.
 
-use crate::client::offsets::group_error;
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::consumer_group_describe::{ConsumerGroupDescribeRequest, Member};
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::consumer_group_describe::{ConsumerGroupDescribeRequest, Member};
 
 use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
+use crate::offsets::group_error;
+use crate::{ClientError, Result};
 
 impl Admin {
     /// Returns a consumer group; `None` if there is none with this id, or if the broker has no such groups.

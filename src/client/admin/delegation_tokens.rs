@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::Timestamp;
-use crate::common::principal::Principal;
-use crate::protocol::Str;
-use crate::protocol::messages::create_delegation_token::{CreatableRenewers, CreateDelegationTokenRequest};
-use crate::protocol::messages::describe_delegation_token::{
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_protocol::Str;
+use strandline_protocol::messages::create_delegation_token::{CreatableRenewers, CreateDelegationTokenRequest};
+use strandline_protocol::messages::describe_delegation_token::{
     DescribeDelegationTokenOwner, DescribeDelegationTokenRequest, DescribedDelegationToken,
 };
-use crate::protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
-use crate::protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
-use crate::security::{Secret, delegation};
+use strandline_protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
+use strandline_protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
+use strandline_security::{Secret, delegation};
 
 use super::{Admin, outcome};
+use crate::{ClientError, Result};
 
 /// A delegation token. A client logs in with it by SCRAM: the id is the user, and the HMAC the password.
 #[derive(Debug, Clone, PartialEq, Eq)]

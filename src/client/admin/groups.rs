@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::client::consumer::share_of;
-use crate::client::network::{Purpose, Wanted};
-use crate::client::offsets::{self, CommittedOffset, Committer, group_error};
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::messages::delete_groups::DeleteGroupsRequest;
-use crate::protocol::messages::describe_groups::DescribeGroupsRequest;
-use crate::protocol::messages::list_groups::ListGroupsRequest;
-use crate::protocol::messages::offset_delete::{
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
+use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
+use strandline_protocol::messages::list_groups::ListGroupsRequest;
+use strandline_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use crate::protocol::{ErrorCode, Request};
+use strandline_protocol::{ErrorCode, Request};
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::consumer::share_of;
+use crate::network::{Purpose, Wanted};
+use crate::offsets::{self, CommittedOffset, Committer, group_error};
+use crate::{ClientError, Result};
 
 /// A group in the list of groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,7 +229,7 @@ impl Admin {
             .iter()
             .flat_map(|topic| {
                 let name = topic.name.to_string();
-                let one = move |p: &crate::protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
+                let one = move |p: &strandline_protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
                     (TopicPartition::new(name.clone(), p.partition_index), p.error_code)
                 };
                 topic.partitions.iter().map(one)

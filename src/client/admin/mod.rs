@@ -47,9 +47,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::ids::{NodeId, Timestamp, TopicPartition};
-use crate::config::{Values, client};
-use crate::protocol::{ErrorCode, Request, Str};
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
+use strandline_config::{Values, client};
+use strandline_protocol::{ErrorCode, Request, Str};
 
 use super::config::NetworkConfig;
 use super::network::Network;
@@ -69,7 +69,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Creates an admin client with the configuration `values` (of [`Scope::Admin`](crate::config::Scope::Admin)). The
+    /// Creates an admin client with the configuration `values` (of [`Scope::Admin`](strandline_config::Scope::Admin)). The
     /// first request opens the first connection.
     ///
     /// # Errors

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use crate::client::Result;
-use crate::client::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 
 use super::Admin;
+use crate::Result;
+use crate::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 /// The number of records in an interval of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,15 +1,16 @@
 //! The metadata quorum: its voters and observers, their log end offsets, and changes of the voters.
 
-use super::{Admin, outcome, unanswered};
-use crate::client::Result;
-use crate::common::ids::{NodeId, Offset, Timestamp, Uuid};
-use crate::protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
-use crate::protocol::messages::describe_cluster::DescribeClusterRequest;
-use crate::protocol::messages::describe_quorum::{
+use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
+use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, PartitionData, PartitionQuorum, ReplicaState, TopicData,
 };
-use crate::protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::{Admin, outcome, unanswered};
+use crate::Result;
 
 /// The topic whose only partition has the metadata log.
 const TOPIC: &str = "__cluster_metadata";
@@ -63,7 +64,7 @@ impl Admin {
     pub async fn describe_quorum(&self) -> Result<Quorum> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
-        let found = |response: &crate::protocol::messages::describe_quorum::DescribeQuorumResponse| {
+        let found = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
             let partition = response.topics.first().and_then(|topic| topic.partitions.first());
             partition.map(|partition| partition.error_code)
         };

@@ -1,11 +1,11 @@
 //! Quotas of users, client ids and addresses: describe and alter.
 
-use crate::client::Result;
-use crate::protocol::Str;
-use crate::protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use crate::protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+use strandline_protocol::Str;
+use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use strandline_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
 
 use super::{Admin, outcome, unanswered};
+use crate::Result;
 
 /// Kafka's name for the entity whose quotas apply to everyone without an own entity.
 pub const DEFAULT: &str = "<default>";

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::Result;
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::alter_partition_reassignments::{
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use crate::protocol::messages::list_partition_reassignments::{
+use strandline_protocol::messages::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsTopics,
 };
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::Result;
 
 /// A partition that is being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]

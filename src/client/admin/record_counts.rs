@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
-
-use crate::client::fetch::FetchBatches;
-use crate::client::network::Network;
-use crate::common::ids::{Offset, ProducerId, TopicPartition, Uuid};
-use crate::record::{Batch, BatchError, EndTxnMarker, batches};
+use strandline_common::ids::{Offset, ProducerId, TopicPartition, Uuid};
+use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 use super::Admin;
+use crate::fetch::FetchBatches;
+use crate::network::Network;
 
 /// The largest range whose batches are fetched.
 const MOST_OFFSETS: Offset = 100_000;
@@ -174,8 +173,9 @@ impl Admin {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions, ProducerState};
 
     #[test]
     fn markers_and_aborted_records_do_not_count() {

@@ -8,15 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use crate::client::Result;
-use crate::client::metadata::TopicView;
-use crate::client::offsets::{EARLIEST, LATEST};
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use super::Admin;
+use crate::Result;
+use crate::metadata::TopicView;
+use crate::offsets::{EARLIEST, LATEST};
 
 /// The replica id whose requests any replica answers.
 const DEBUGGING: NodeId = -2;

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use strandline_protocol::messages::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
+};
+use strandline_protocol::messages::share_group_describe::{Member, ShareGroupDescribeRequest};
 
 use super::groups::{GroupDescription, GroupMember};
 use super::{Admin, outcome, unanswered};
-use crate::client::network::Wanted;
-use crate::client::offsets::{self, CommittedOffset, group_error};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, Offset, TopicPartition};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::alter_share_group_offsets::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
-};
-use crate::protocol::messages::describe_share_group_offsets::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
-};
-use crate::protocol::messages::share_group_describe::{Member, ShareGroupDescribeRequest};
+use crate::network::Wanted;
+use crate::offsets::{self, CommittedOffset, group_error};
+use crate::{ClientError, Result};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::client::offsets::{ListedOffset, list_offsets_each};
-use crate::common::ids::{Timestamp, TopicPartition};
+use strandline_common::ids::{Timestamp, TopicPartition};
 
 use super::Admin;
+use crate::offsets::{ListedOffset, list_offsets_each};
 
 impl Admin {
     /// Looks up an offset for each partition once, like [`Admin::list_offsets`], and returns the results that have

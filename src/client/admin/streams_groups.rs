@@ -1,12 +1,15 @@
 //! Describes streams groups (KIP-1071). They commit offsets as consumer groups do, and their members have tasks.
 
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::streams_group_describe::{
+    DescribedSubtopology, Member, StreamsGroupDescribeRequest,
+};
+
 use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
-use crate::client::offsets::group_error;
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::streams_group_describe::{DescribedSubtopology, Member, StreamsGroupDescribeRequest};
+use crate::offsets::group_error;
+use crate::{ClientError, Result};
 
 impl Admin {
     /// Returns a streams group; `None` if there is none with this id, or if the broker has no such groups.

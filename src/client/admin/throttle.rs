@@ -13,12 +13,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::{NodeId, TopicPartition};
+
 use super::configs::{Alteration, Resource};
 use super::reassign::Reassignment;
 use super::{Admin, Each};
-use crate::client::Result;
-use crate::client::network::Wanted;
-use crate::common::ids::{NodeId, TopicPartition};
+use crate::Result;
+use crate::network::Wanted;
 
 const LEADER_RATE: &str = "leader.replication.throttled.rate";
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use crate::client::metadata::TopicView;
-use crate::client::network::Wanted;
-use crate::client::{ClientError, Result, offsets};
-use crate::common::ids::{NodeId, Offset, TopicPartition, Uuid};
-use crate::protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use crate::protocol::messages::create_topics::{
+use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
+use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use strandline_protocol::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use crate::protocol::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use crate::protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::metadata::TopicView;
+use crate::network::Wanted;
+use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
 const DELETE_BY_STATE: i16 = 6;

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::network::Wanted;
-use crate::client::offsets;
-use crate::client::producer::coordinator::find_coordinator;
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
-use crate::protocol::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
-use crate::protocol::messages::describe_transactions::DescribeTransactionsRequest;
-use crate::protocol::messages::init_producer_id::InitProducerIdRequest;
-use crate::protocol::messages::list_transactions::ListTransactionsRequest;
-use crate::protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use crate::protocol::{ErrorCode, Request};
+use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use strandline_protocol::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
+use strandline_protocol::messages::init_producer_id::InitProducerIdRequest;
+use strandline_protocol::messages::list_transactions::ListTransactionsRequest;
+use strandline_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use strandline_protocol::{ErrorCode, Request};
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::network::Wanted;
+use crate::offsets;
+use crate::producer::coordinator::find_coordinator;
+use crate::{ClientError, Result};
 
 /// The state of a transaction that may still be committed.
 const OPEN: &str = "Ongoing";
@@ -228,7 +230,7 @@ impl Admin {
     }
 
     /// Returns the open transactions in partitions of these topics, or of all topics.
-    pub(in crate::client) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
+    pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
         let wanted = || if names.is_empty() { Wanted::All } else { Wanted::Topics(&names) };
         let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted(), false)).await?;

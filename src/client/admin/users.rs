@@ -5,18 +5,17 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-
-use crate::client::{ClientError, Result};
-use crate::protocol::Str;
-use crate::protocol::messages::alter_user_scram_credentials::{
+use strandline_protocol::Str;
+use strandline_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use crate::protocol::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
-use crate::security::Secret;
-use crate::security::sasl::Mechanism;
-use crate::security::sasl::scram::{Hash, LEAST_ITERATIONS};
+use strandline_protocol::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use strandline_security::Secret;
+use strandline_security::sasl::Mechanism;
+use strandline_security::sasl::scram::{Hash, LEAST_ITERATIONS};
 
 use super::{Admin, Each, outcome, unanswered};
+use crate::{ClientError, Result};
 
 /// The mechanisms of a user's passwords, with Kafka's numbers for them.
 const MECHANISMS: [(Mechanism, Hash, i8); 2] =
@@ -118,7 +117,7 @@ impl Admin {
     }
 
     async fn alter_user(&self, user: &str, request: AlterUserScramCredentialsRequest) -> Result<()> {
-        let first = |response: &<AlterUserScramCredentialsRequest as crate::protocol::Request>::Response| {
+        let first = |response: &<AlterUserScramCredentialsRequest as strandline_protocol::Request>::Response| {
             response.results.first().map(|result| result.error_code)
         };
         let response = self.ask_until(&request, first).await?;

@@ -1,10 +1,10 @@
 //! Repeats requests that create or delete partitions while the client is over its quota (KIP-599), as Java's client does.
 
 use futures_util::future::BoxFuture;
+use strandline_protocol::ErrorCode;
 
 use super::{Admin, Each};
-use crate::client::Result;
-use crate::protocol::ErrorCode;
+use crate::Result;
 
 impl Admin {
     /// Sends a request for `items`, and again for those that are refused because of a quota, until the time-out. The

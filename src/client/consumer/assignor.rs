@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
+use strandline_common::ids::TopicPartition;
+
+use crate::{ClientError, Result};
 
 /// An assignment strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -228,8 +229,9 @@ fn hold_back(members: &[&Member], shares: &mut Assignments) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn member(id: &str, topics: &[&str], owned: &[(&str, i32)]) -> Member {
         Member {

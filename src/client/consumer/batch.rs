@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Offset, ProducerId, TopicPartition};
+use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView, batches};
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::{LeaderEpoch, Offset, ProducerId, TopicPartition};
-use crate::record::{Batch, BatchError, EndTxnMarker, RecordView, batches};
+use crate::{ClientError, Result};
 
 /// The largest size to which a fetched batch may decompress, in bytes. Brokers do not check it.
 const DECOMPRESSED_LIMIT: usize = 1 << 30;
@@ -34,7 +34,7 @@ pub struct FetchedBatch {
 
 impl FetchedBatch {
     /// Checks a batch and returns its records from offset `from` on; `None` if there are none.
-    pub(crate) fn new(
+    pub fn new(
         partition: &Arc<TopicPartition>,
         bytes: Bytes,
         from: Offset,
@@ -114,7 +114,7 @@ impl FetchedBatch {
     }
 
     /// Splits off the first `count` records, or returns all if there are no more.
-    pub(crate) fn split_to(&mut self, count: usize) -> FetchedBatch {
+    pub fn split_to(&mut self, count: usize) -> FetchedBatch {
         let mut first = self.clone();
         if count >= self.count {
             self.count = 0;
@@ -229,7 +229,7 @@ impl Fetched {
 }
 
 /// The producers whose transactions are known to be aborted, at a position in the log.
-pub(crate) struct Aborted {
+pub struct Aborted {
     /// By first offset, in descending order.
     coming: Vec<(ProducerId, Offset)>,
     now: HashSet<ProducerId>,
@@ -237,13 +237,13 @@ pub(crate) struct Aborted {
 
 impl Aborted {
     /// Creates it from the list in a fetch response: each producer with the first offset of its transaction.
-    pub(crate) fn new(mut coming: Vec<(ProducerId, Offset)>) -> Aborted {
+    pub fn new(mut coming: Vec<(ProducerId, Offset)>) -> Aborted {
         coming.sort_by_key(|(_, first)| std::cmp::Reverse(*first));
         Aborted { coming, now: HashSet::new() }
     }
 
     /// Returns whether a batch belongs to an aborted transaction. Must be called for each batch in order.
-    pub(crate) fn drops(&mut self, batch: &Batch<'_>) -> std::result::Result<bool, BatchError> {
+    pub fn drops(&mut self, batch: &Batch<'_>) -> std::result::Result<bool, BatchError> {
         while let Some((producer, _)) = self.coming.pop_if(|(_, first)| *first <= batch.last_offset()) {
             self.now.insert(producer);
         }
@@ -259,8 +259,9 @@ impl Aborted {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, ProducerState};
+
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions, Codec, Compression, ProducerState};
 
     fn batch(base_offset: Offset, values: usize, producer: Option<ProducerId>, codec: Codec) -> Bytes {
         let mut builder = BatchBuilder::new(BatchOptions {

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use strandline_common::ids::TopicPartition;
 use tokio::task::JoinHandle;
-
-use crate::client::offsets::{self, CommittedOffset, Committer};
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
 
 use super::group::{Group, Link};
 use super::{Consumer, RebalanceEvent};
+use crate::offsets::{self, CommittedOffset, Committer};
+use crate::{ClientError, Result};
 
 /// The caller's last commits with metadata. A commit of the same offset by the consumer itself keeps the metadata.
 pub(super) type Notes = HashMap<TopicPartition, CommittedOffset>;
@@ -144,8 +143,8 @@ impl Consumer {
     /// not borrow the consumer, which can continue meanwhile.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] without a group; [`crate::protocol::ErrorCode::ILLEGAL_GENERATION`],
-    /// [`crate::protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`crate::protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
+    /// [`ClientError::Invalid`] without a group; [`strandline_protocol::ErrorCode::ILLEGAL_GENERATION`],
+    /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
     /// the partitions belong to another member, or soon will.
     pub fn commit(
         &self,

@@ -11,21 +11,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-use crate::client::config::ConsumerConfig;
-use crate::client::metadata::BrokerView;
-use crate::client::network::{Network, Purpose, Wanted};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::messages::fetch::{
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
-use crate::protocol::{ApiKey, ErrorCode};
+use strandline_protocol::{ApiKey, ErrorCode};
+use tokio::sync::Notify;
 
 use super::batch::{Fetched, Reading};
 use super::session::{Ask, FetchSession, Marks, Step};
 use super::subscription::Assignment;
+use crate::config::ConsumerConfig;
+use crate::metadata::BrokerView;
+use crate::network::{Network, Purpose, Wanted};
+use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -366,11 +365,12 @@ impl Fetcher {
 
 #[cfg(test)]
 mod tests {
+    use strandline_config::Scope;
+    use strandline_connection::testing::{FakeBroker, doors, values, while_time_passes};
+
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use crate::client::config::NetworkConfig;
-    use crate::client::testing::{FakeBroker, doors, values, while_time_passes};
-    use crate::config::Scope;
+    use crate::config::NetworkConfig;
 
     /// Two tasks that call `drive` at the same time collect the same requests. The second sends its request during the
     /// first's fetch, or after it.

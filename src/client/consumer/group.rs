@@ -11,24 +11,23 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_connection::Connection;
+use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
+use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-
-use crate::client::config::ConsumerConfig;
-use crate::client::connection::Connection;
-use crate::client::metadata::ClusterView;
-use crate::client::network::{Network, Purpose, Wanted};
-use crate::client::offsets::{self, CommittedOffset, Committer};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{TopicPartition, Uuid};
-use crate::protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
-use crate::protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
-use crate::protocol::{ErrorCode, Str};
 
 use super::member::classic::ClassicMember;
 use super::member::consumer::ConsumerMember;
 use super::member::plan::{Assigned, Plan};
 use super::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
+use crate::config::ConsumerConfig;
+use crate::metadata::ClusterView;
+use crate::network::{Network, Purpose, Wanted};
+use crate::offsets::{self, CommittedOffset, Committer};
+use crate::{ClientError, Result};
 
 /// How long joining may take before the members that it waits for are logged.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -227,7 +226,7 @@ impl Link {
         connection.inspect_err(|_| self.network.forget_coordinator(&self.group))
     }
 
-    async fn ask<R: crate::protocol::Request>(
+    async fn ask<R: strandline_protocol::Request>(
         &self,
         ticket: u64,
         purpose: Purpose,
@@ -238,7 +237,7 @@ impl Link {
         self.ask_on(&connection, ticket, request, timeout).await
     }
 
-    async fn ask_on<R: crate::protocol::Request>(
+    async fn ask_on<R: strandline_protocol::Request>(
         &self,
         connection: &Connection,
         ticket: u64,

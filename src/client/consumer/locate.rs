@@ -10,19 +10,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-
-use crate::client::config::OffsetReset;
-use crate::client::error::lost;
-use crate::client::network::Wanted;
-use crate::client::{ClientError, Result, offsets};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
-use crate::protocol::messages::offset_for_leader_epoch::{
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_connection::lost;
+use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use crate::protocol::{ApiKey, ErrorCode};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::fetcher::Fetcher;
 use super::subscription::{Parted, Partition, Place};
+use crate::config::OffsetReset;
+use crate::network::Wanted;
+use crate::{ClientError, Result, offsets};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
 const FOR_CONSUMERS: i16 = 3;

@@ -26,7 +26,8 @@ mod commit;
 mod fetcher;
 mod group;
 mod locate;
-pub(crate) mod member;
+#[doc(hidden)]
+pub mod member;
 mod positions;
 mod protocol;
 mod rebalance;
@@ -41,10 +42,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use regex::Regex;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_config::Values;
 use tokio::sync::Notify;
-
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::config::Values;
 
 use super::config::{ConsumerConfig, NetworkConfig};
 use super::network::Network;
@@ -109,7 +109,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Creates a consumer with the configuration `values` (of [`Scope::Consumer`](crate::config::Scope::Consumer)). The
+    /// Creates a consumer with the configuration `values` (of [`Scope::Consumer`](strandline_config::Scope::Consumer)). The
     /// first request opens the first connection.
     ///
     /// # Errors
@@ -422,7 +422,7 @@ impl Drop for Consumer {
 /// A decoding error.
 pub(super) fn share_of(
     assignment: bytes::Bytes,
-) -> std::result::Result<Vec<TopicPartition>, crate::protocol::DecodeError> {
+) -> std::result::Result<Vec<TopicPartition>, strandline_protocol::DecodeError> {
     protocol::read_assignment(assignment)
 }
 

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::client::offsets::{CommittedOffset, EARLIEST, LATEST};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 
 use super::subscription::Place;
 use super::{Consumer, not_assigned};
+use crate::offsets::{CommittedOffset, EARLIEST, LATEST};
+use crate::{ClientError, Result};
 
 impl Consumer {
     /// Returns the offsets to commit now: the next offset to return, for each partition with a known position.

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::common::ids::TopicPartition;
-use crate::protocol::embedded::{Assignment, NEWEST, StickyUserData, Subscription, TopicIndexes, read, write};
-use crate::protocol::{DecodeError, Decoder, Encoder, Message, Str};
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::embedded::{Assignment, NEWEST, StickyUserData, Subscription, TopicIndexes, read, write};
+use strandline_protocol::{DecodeError, Decoder, Encoder, Message, Str};
 
 use super::assignor::{Assignor, Member};
 

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::client::metadata::ClusterView;
-use crate::client::{ClientError, Result};
-
 use super::group::Link;
 use super::subscription::Subscription;
 use super::{Consumer, RebalanceEvent};
+use crate::metadata::ClusterView;
+use crate::{ClientError, Result};
 
 impl Consumer {
     /// Advances the membership, and applies the changes of the assignment.

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use strandline_protocol::ErrorCode;
 
 /// The fetch parameters of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::client::config::OffsetReset;
-use crate::client::doctor::{Code, Finding, Question, Reader, Severity, examine};
-
 use super::Consumer;
 use super::subscription::{Partition, Place};
+use crate::config::OffsetReset;
+use crate::doctor::{Code, Finding, Question, Reader, Severity, examine};
 
 /// How long a consumer polls without a record before the cluster is examined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -165,15 +164,15 @@ mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
+    use strandline_common::clock::ManualClock;
+    use strandline_config::Scope;
+    use strandline_connection::testing::{Answer, FakeBroker, all_versions, doors, values, while_time_passes};
+    use strandline_protocol::ApiKey;
+    use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use crate::client::notices::Notices;
-    use crate::client::testing::{Answer, FakeBroker, all_versions, doors, values, while_time_passes};
-    use crate::common::clock::ManualClock;
-    use crate::config::Scope;
-    use crate::protocol::ApiKey;
-    use crate::protocol::messages::api_versions::ApiVersionsRequest;
+    use crate::notices::Notices;
 
     static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 

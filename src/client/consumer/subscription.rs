@@ -9,15 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex::Regex;
-
-use crate::client::ClientError;
-use crate::client::config::OffsetReset;
-use crate::client::metadata::ClusterView;
-use crate::client::offsets::{CommittedOffset, LATEST};
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 
 use super::batch::{Fetched, FetchedBatch};
 use super::session::Marks;
+use crate::ClientError;
+use crate::config::OffsetReset;
+use crate::metadata::ClusterView;
+use crate::offsets::{CommittedOffset, LATEST};
 
 /// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
 /// follow.
@@ -373,9 +372,10 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions};
+
     use super::*;
-    use crate::client::consumer::batch::Reading;
-    use crate::record::{BatchBuilder, BatchOptions};
+    use crate::consumer::batch::Reading;
 
     fn name(partition: i32) -> TopicPartition {
         TopicPartition::new("t", partition)

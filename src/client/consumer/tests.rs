@@ -5,30 +5,31 @@ mod trouble;
 
 use std::collections::HashMap;
 
-use super::assignor::Assignor;
-use super::*;
-use crate::client::offsets::{CommittedOffset, LATEST};
-use crate::client::testing::{Answer, FakeBroker, TOPIC_ID, doors, values, while_time_passes};
-use crate::common::clock::ManualClock;
-use crate::config::Scope;
-use crate::protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use crate::protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use crate::protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use crate::protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
-use crate::protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-use crate::protocol::messages::list_offsets::{
+use strandline_common::clock::ManualClock;
+use strandline_config::Scope;
+use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, doors, values, while_time_passes};
+use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
+use strandline_protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+use strandline_protocol::messages::list_offsets::{
     ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
-use crate::protocol::messages::offset_commit::{
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use crate::protocol::messages::offset_fetch::{
+use strandline_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
 };
-use crate::protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::protocol::{ApiKey, ErrorCode};
-use crate::record::{BatchBuilder, BatchOptions};
+use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_record::{BatchBuilder, BatchOptions};
+
+use super::assignor::Assignor;
+use super::*;
+use crate::offsets::{CommittedOffset, LATEST};
 
 /// The number of records in each batch of the log.
 const PER_BATCH: i64 = 4;
@@ -415,7 +416,7 @@ async fn a_member_that_is_not_polled_leaves() {
     let mut consumer = consumer(&doors, &pairs);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
-    use crate::common::clock::Clock;
+    use strandline_common::clock::Clock;
     while_time_passes(&clock, clock.sleep(Duration::from_secs(50))).await;
     assert_eq!(state.lock().left, 0);
     assert!(broker.count(ApiKey::Heartbeat) >= 10);

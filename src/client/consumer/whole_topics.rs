@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::client::Result;
-use crate::client::offsets::EARLIEST;
-use crate::client::trouble::MISSING;
-use crate::common::ids::TopicPartition;
+use strandline_common::ids::TopicPartition;
 
 use super::Consumer;
 use super::subscription::Place;
+use crate::Result;
+use crate::offsets::EARLIEST;
+use crate::trouble::MISSING;
 
 impl Consumer {
     /// Assigns all current partitions of these topics. Returns the topics that do not exist: each poll looks them up

@@ -1,11 +1,11 @@
 //! Judges the bootstrap servers and the addresses that the brokers advertise.
 
-use crate::client::ClientError;
-use crate::client::connection::Stage;
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
+use strandline_connection::Stage;
 
 use super::facts::{Facts, Failure, Tried};
 use super::report::{Code, Report, counted, some};
+use crate::ClientError;
 
 /// Adds the findings about addresses, TLS and the login. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
@@ -122,8 +122,8 @@ fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::doctor::report::Severity;
-    use crate::client::doctor::testing::{found, tried};
+    use crate::doctor::report::Severity;
+    use crate::doctor::testing::{found, tried};
 
     fn bootstrap_only(failure: Failure) -> Facts {
         Facts { bootstrap: vec![tried("kafka", Some(failure))], ..Facts::default() }

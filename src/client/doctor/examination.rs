@@ -9,28 +9,27 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-
-use crate::client::admin::Admin;
-use crate::client::admin::configs::Resource;
-use crate::client::admin::record_counts::OffsetRange;
-use crate::client::admin::transactions::HangingTransaction;
-use crate::client::config::NetworkConfig;
-use crate::client::connection::{Connection, Stage};
-use crate::client::metadata::ClusterView;
-use crate::client::network::{Network, Wanted};
-use crate::client::offsets::{EARLIEST, LATEST, list_offsets_each};
-use crate::client::{ClientError, Doors, Result};
-use crate::common::clock::SharedClock;
-use crate::common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
-use crate::protocol::acl::Operation;
-use crate::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_connection::{Connection, Stage};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::Question;
 use super::facts::{
     Facts, Failure, GroupFacts, GroupMoment, Observed, Offsets, OpenTransaction, Owner, Rights, TopicFacts, Tried,
 };
 use super::topics::similar;
+use crate::admin::Admin;
+use crate::admin::configs::Resource;
+use crate::admin::record_counts::OffsetRange;
+use crate::admin::transactions::HangingTransaction;
+use crate::config::NetworkConfig;
+use crate::metadata::ClusterView;
+use crate::network::{Network, Wanted};
+use crate::offsets::{EARLIEST, LATEST, list_offsets_each};
+use crate::{ClientError, Doors, Result};
 
 /// The time limit of the whole examination: a later step ends at once.
 const TOTAL: Duration = Duration::from_secs(16);
@@ -423,18 +422,21 @@ impl<'a> Examination<'a> {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::clock::Clock;
+    use strandline_config::Scope;
+    use strandline_connection::testing::{
+        Answer, FakeBroker, all_versions, doors, metadata, values, while_time_passes,
+    };
+    use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+    use strandline_protocol::messages::describe_configs::DescribeConfigsRequest;
+    use strandline_protocol::messages::describe_quorum::DescribeQuorumRequest;
+    use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+    use strandline_protocol::messages::list_groups::ListGroupsRequest;
+    use strandline_protocol::messages::list_offsets::ListOffsetsRequest;
+    use strandline_protocol::messages::metadata::MetadataResponseBroker;
+
     use super::*;
-    use crate::client::doctor::{Code, examine};
-    use crate::client::testing::{Answer, FakeBroker, all_versions, doors, metadata, values, while_time_passes};
-    use crate::common::clock::Clock;
-    use crate::config::Scope;
-    use crate::protocol::messages::api_versions::ApiVersionsRequest;
-    use crate::protocol::messages::describe_configs::DescribeConfigsRequest;
-    use crate::protocol::messages::describe_quorum::DescribeQuorumRequest;
-    use crate::protocol::messages::find_coordinator::FindCoordinatorRequest;
-    use crate::protocol::messages::list_groups::ListGroupsRequest;
-    use crate::protocol::messages::list_offsets::ListOffsetsRequest;
-    use crate::protocol::messages::metadata::MetadataResponseBroker;
+    use crate::doctor::{Code, examine};
 
     #[tokio::test]
     async fn an_address_that_never_answers_delays_the_report_by_seconds() {

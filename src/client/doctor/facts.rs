@@ -5,18 +5,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::admin::groups::GroupDescription;
-use crate::client::admin::quorum::Quorum;
-use crate::client::admin::share_groups::Jobs;
-use crate::client::connection::Stage;
-use crate::client::metadata::{PartitionView, TopicView};
-use crate::client::offsets::CommittedOffset;
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_connection::Stage;
+use strandline_protocol::ErrorCode;
 
 use super::report::Report;
 use super::{addresses, groups, quorum, reader, topics, transactions};
+use crate::admin::groups::GroupDescription;
+use crate::admin::quorum::Quorum;
+use crate::admin::share_groups::Jobs;
+use crate::metadata::{PartitionView, TopicView};
+use crate::offsets::CommittedOffset;
+use crate::{ClientError, Result};
 
 /// Everything that one examination has learnt.
 #[derive(Debug, Clone, Default)]

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::client::ClientError;
-use crate::client::admin::groups::{GroupDescription, GroupMember};
-use crate::common::ids::{Offset, TopicPartition};
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
 
 use super::facts::{Facts, GroupFacts, GroupMoment};
 use super::report::{Code, Report, counted, some};
+use crate::ClientError;
+use crate::admin::groups::{GroupDescription, GroupMember};
 
 /// The states in which members wait for their partitions.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
@@ -276,9 +276,9 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::client::doctor::facts::{Failure, Offsets};
-    use crate::client::doctor::testing::{found, healthy, partition, topic, tried};
-    use crate::client::offsets::CommittedOffset;
+    use crate::doctor::facts::{Failure, Offsets};
+    use crate::doctor::testing::{found, healthy, partition, topic, tried};
+    use crate::offsets::CommittedOffset;
 
     fn member(name: &str, partitions: &[i32]) -> GroupMember {
         GroupMember {

@@ -28,7 +28,6 @@ use tracing::instrument::WithSubscriber;
 
 use super::Doors;
 use super::config::NetworkConfig;
-
 use examination::Examination;
 pub use facts::Reader;
 pub use report::{Code, Finding, Report, Severity};

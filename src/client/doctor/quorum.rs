@@ -3,12 +3,12 @@
 //! A response to DescribeQuorum has the times of the replicas' last fetches by the leader's clock. For the leader itself
 //! this is the current time, which no other API returns.
 
-use crate::client::ClientError;
-use crate::common::ids::Timestamp;
-use crate::protocol::ErrorCode;
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
 
 use super::facts::{Facts, Observed};
 use super::report::{Code, Report, counted, some, span};
+use crate::ClientError;
 
 /// How long a voter may not have fetched before it is reported, in milliseconds.
 const SILENT: i64 = 10_000;
@@ -100,7 +100,7 @@ fn clock(theirs: Timestamp, observed: &Observed, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::doctor::testing::{found, healthy, quorum};
+    use crate::doctor::testing::{found, healthy, quorum};
 
     const NOW: Timestamp = 1_700_000_000_000;
 

@@ -31,10 +31,11 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
 mod tests {
     use std::collections::BTreeSet;
 
+    use strandline_common::ids::TopicPartition;
+
     use super::*;
-    use crate::client::doctor::facts::{Offsets, Reader};
-    use crate::client::doctor::testing::{found, healthy, partition, topic};
-    use crate::common::ids::TopicPartition;
+    use crate::doctor::facts::{Offsets, Reader};
+    use crate::doctor::testing::{found, healthy, partition, topic};
 
     fn with(reader: Reader) -> Facts {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);

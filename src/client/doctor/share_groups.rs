@@ -2,8 +2,8 @@
 
 use super::facts::{Facts, GroupFacts};
 use super::report::{Code, Report, counted, some};
-use crate::client::admin::groups::GroupDescription;
-use crate::client::admin::share_groups::Jobs;
+use crate::admin::groups::GroupDescription;
+use crate::admin::share_groups::Jobs;
 
 /// Adds the findings about a share group that exists.
 pub(super) fn judge(facts: &Facts, group: &GroupFacts, described: &GroupDescription, report: &mut Report) {

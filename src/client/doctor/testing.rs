@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::admin::quorum::{Quorum, QuorumReplica};
-use crate::client::metadata::{PartitionView, TopicView};
-use crate::common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
 
 use super::facts::{Facts, Failure, Observed, TopicFacts, Tried};
 use super::report::Code;
+use crate::admin::quorum::{Quorum, QuorumReplica};
+use crate::metadata::{PartitionView, TopicView};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]

@@ -1,12 +1,12 @@
 //! Judges topics: whether they exist, have leaders and in-sync replicas, may be read, and have records.
 
-use crate::client::metadata::PartitionView;
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::config::edits;
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_config::edits;
+use strandline_protocol::ErrorCode;
 
 use super::facts::{Facts, TopicFacts};
 use super::report::{Code, Report, counted, some};
+use crate::metadata::PartitionView;
 
 /// Adds the findings about topics.
 pub(super) fn judge(facts: &Facts, report: &mut Report) {
@@ -169,8 +169,8 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::doctor::facts::{Offsets, Rights};
-    use crate::client::doctor::testing::{found, healthy, partition, topic};
+    use crate::doctor::facts::{Offsets, Rights};
+    use crate::doctor::testing::{found, healthy, partition, topic};
 
     fn with(topic: TopicFacts) -> Facts {
         Facts { topics: vec![topic], ..healthy() }

@@ -50,9 +50,10 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::ids::TopicPartition;
+
     use super::*;
-    use crate::client::doctor::testing::{found, healthy};
-    use crate::common::ids::TopicPartition;
+    use crate::doctor::testing::{found, healthy};
 
     fn with(owner: Owner) -> Facts {
         let open = |partition| OpenTransaction {

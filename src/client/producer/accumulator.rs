@@ -9,25 +9,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
+use strandline_record::{BatchBuilder, BatchOptions, Codec};
 use tokio::sync::Notify;
-
-use crate::client::ClientError;
-use crate::client::config::ProducerConfig;
-use crate::client::metadata::TopicView;
-use crate::common::clock::SharedClock;
-use crate::common::ids::Timestamp;
-use crate::protocol::ErrorCode;
-use crate::record::{BatchBuilder, BatchOptions, Codec};
 
 use super::Record;
 use super::coordinator::Transactions;
 use super::delivery::{BatchDelivery, Delivery, Unseen};
 use super::partitioner::{Sticky, draw, partition_of_key};
 use super::transaction::Transaction;
+use crate::ClientError;
+use crate::config::ProducerConfig;
+use crate::metadata::TopicView;
 
 /// Why a record was not accepted.
 #[derive(Debug)]
-pub(crate) enum Refused {
+pub enum Refused {
     /// The topic or the given partition is not known (yet).
     Topic,
     /// `buffer.memory` is used up.
@@ -41,7 +40,7 @@ const FAILED_LIMIT: usize = 10_000;
 
 /// The queues of unsent records.
 #[derive(Debug)]
-pub(crate) struct Accumulator {
+pub struct Accumulator {
     config: ProducerConfig,
     clock: SharedClock,
     topics: RwLock<HashMap<Arc<str>, Arc<TopicQueues>>>,
@@ -60,7 +59,7 @@ pub(crate) struct Accumulator {
     /// Failed batches since the last report.
     failed: Mutex<VecDeque<Arc<BatchDelivery>>>,
     /// Set if the producer has a transactional id.
-    pub(crate) transactions: Option<Arc<Transactions>>,
+    pub transactions: Option<Arc<Transactions>>,
 }
 
 /// The queues of a topic's partitions.
@@ -78,7 +77,7 @@ struct Ratio(AtomicU32);
 
 /// The unsent batches of one partition.
 #[derive(Debug)]
-pub(crate) struct PartitionQueue {
+pub struct PartitionQueue {
     pub(crate) topic: Arc<str>,
     pub(crate) partition: i32,
     inner: Mutex<Inner>,
@@ -119,7 +118,7 @@ struct Memory {
 
 impl Accumulator {
     /// Creates empty queues. The same `seed` leads to the same backoffs of the transaction's requests.
-    pub(crate) fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> Accumulator {
+    pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> Accumulator {
         let transactional = config.transactional.as_ref();
         let transactions =
             transactional.map(|(id, timeout_ms)| Arc::new(Transactions::new(id, *timeout_ms, &config, seed)));
@@ -142,11 +141,7 @@ impl Accumulator {
 
     /// Accepts a record, or returns why not. Never waits.
     #[inline]
-    pub(crate) fn append(
-        &self,
-        record: &Record<'_>,
-        view: impl Fn() -> Option<Arc<TopicView>>,
-    ) -> Result<Delivery, Refused> {
+    pub fn append(&self, record: &Record<'_>, view: impl Fn() -> Option<Arc<TopicView>>) -> Result<Delivery, Refused> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
         self.append_to_topic(topic, record, view, |batch, index, timestamp| batch.delivery(index, timestamp))
@@ -254,7 +249,7 @@ impl Accumulator {
 
     #[cold]
     fn begin(&self, topic: &TopicQueues, queue: &PartitionQueue, bound: usize) -> Result<Waiting, Refused> {
-        let size = self.config.batch_size.max(bound + crate::record::HEADER_LEN);
+        let size = self.config.batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // The open batches need not wait for more records, because none can be added for now.
             self.wake.notify_one();
@@ -283,7 +278,7 @@ impl Accumulator {
     }
 
     /// Creates the queues of a topic's partitions, or adds queues for new partitions.
-    pub(crate) fn set_partitions(&self, name: &Arc<str>, count: usize) {
+    pub fn set_partitions(&self, name: &Arc<str>, count: usize) {
         let mut topics = self.topics.write();
         let known = topics.get(name);
         if known.is_some_and(|known| known.partitions.len() == count) {
@@ -392,7 +387,7 @@ impl Accumulator {
     }
 
     /// Returns every batch that is not done.
-    pub(crate) fn incomplete(&self) -> Vec<Delivery> {
+    pub fn incomplete(&self) -> Vec<Delivery> {
         self.incomplete.lock().values().map(|batch| batch.delivery(0, -1)).collect()
     }
 

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::Offset;
+use strandline_common::ids::Offset;
 
 use super::accumulator::{Hurry, Patience, Refused, TopicQueues};
 use super::delivery::BatchDelivery;
 use super::{Producer, Record};
+use crate::{ClientError, Result};
 
 /// Sends many records to one topic; see the module.
 pub struct Bulk<'a> {

@@ -6,24 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use strandline_common::ids::NodeId;
+use strandline_connection::Connection;
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 use tokio::sync::oneshot;
 
-use crate::client::config::ProducerConfig;
-use crate::client::connection::Connection;
-use crate::client::network::{Network, Purpose, Wanted};
-use crate::client::{ClientError, Result};
-use crate::common::ids::NodeId;
-use crate::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use crate::protocol::{ApiKey, ErrorCode, Str};
-
 use super::transaction::{Call, Request, Response, Ticket, Transaction};
+use crate::config::ProducerConfig;
+use crate::network::{Network, Purpose, Wanted};
+use crate::{ClientError, Result};
 
 /// The key type of transactional ids in FindCoordinator requests.
 const KEY_TYPE: i8 = 1;
 
 /// The transactions of a producer with a transactional id.
 #[derive(Debug)]
-pub(crate) struct Transactions {
+pub struct Transactions {
     id: Str,
     /// A copy of [`Transaction::accepts`], so that accepting a record needs no lock.
     accepts: AtomicBool,
@@ -67,7 +66,7 @@ impl Transactions {
     }
 
     /// Passes an event to the state machine.
-    pub(crate) fn pass<T>(&self, event: impl FnOnce(&mut Transaction) -> T) -> T {
+    pub fn pass<T>(&self, event: impl FnOnce(&mut Transaction) -> T) -> T {
         let mut state = self.state.lock();
         let result = event(&mut state.machine);
         self.settle(&mut state);
@@ -75,7 +74,7 @@ impl Transactions {
     }
 
     /// Passes a call of the program to the state machine, and returns the receiver of its result. The sender must be woken.
-    pub(crate) fn call(&self, call: impl FnOnce(&mut Transaction) -> Ticket) -> oneshot::Receiver<Result<()>> {
+    pub fn call(&self, call: impl FnOnce(&mut Transaction) -> Ticket) -> oneshot::Receiver<Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let ticket = call(&mut state.machine);

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use strandline_common::ids::{Offset, Timestamp};
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::{Offset, Timestamp};
+use crate::{ClientError, Result};
 
 /// Called once a batch is done.
 type Callback = Box<dyn FnOnce() + Send>;

@@ -16,63 +16,63 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::config::ProducerConfig;
-use crate::client::metadata::ClusterView;
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::protocol::messages::produce::{ProduceRequest, ProduceResponse};
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
 use super::accumulator::{Accumulator, PartitionQueue};
 use super::coordinator::Transactions;
 use super::delivery::Outcome;
 use super::partitions::{Done, Partitions, Sent, Turn};
 use super::transaction::{Call, Response};
+use crate::config::ProducerConfig;
+use crate::metadata::ClusterView;
+use crate::{ClientError, Result};
 
 /// The last version of Produce with the protocol before `transaction.version` 2.
 const OLD_TRANSACTIONS: i16 = 11;
 
 /// Batches for one broker.
-pub(crate) struct Outgoing {
-    pub(crate) node: NodeId,
-    pub(crate) request: ProduceRequest,
+pub struct Outgoing {
+    pub node: NodeId,
+    pub request: ProduceRequest,
     /// The highest version in which it can be sent.
-    pub(crate) most: i16,
+    pub most: i16,
     /// The batches in it, to be returned with the answer.
-    pub(crate) sent: Vec<Sent>,
+    pub sent: Vec<Sent>,
 }
 
 /// What the sender should know.
 #[derive(Default)]
-pub(crate) struct News {
+pub struct News {
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
     /// Whether the cluster's metadata seems to be old.
-    pub(crate) wants_metadata: bool,
+    pub wants_metadata: bool,
 }
 
 /// A producer without connections.
-pub(crate) struct Machine {
+pub struct Machine {
     accumulator: Arc<Accumulator>,
     partitions: Partitions,
     news: News,
     /// Whether a record of a transaction has failed in this turn.
     has_failed: bool,
     /// A rule that a simulation breaks on purpose: the transaction does not learn of failed records.
-    #[cfg(test)]
-    pub(crate) forgets_failures: bool,
+    #[cfg(any(test, feature = "test-util"))]
+    pub forgets_failures: bool,
 }
 
 impl Machine {
     /// Creates a producer that sends the records of `accumulator`. The same `seed` leads to the same backoffs.
-    pub(crate) fn new(accumulator: Arc<Accumulator>, config: ProducerConfig, seed: u64) -> Machine {
+    pub fn new(accumulator: Arc<Accumulator>, config: ProducerConfig, seed: u64) -> Machine {
         let partitions = Partitions::new(config, seed);
         Machine {
             accumulator,
             partitions,
             news: News::default(),
             has_failed: false,
-            #[cfg(test)]
+            #[cfg(any(test, feature = "test-util"))]
             forgets_failures: false,
         }
     }
@@ -83,7 +83,7 @@ impl Machine {
     }
 
     /// Returns what has happened since the last call.
-    pub(crate) fn take_news(&mut self) -> News {
+    pub fn take_news(&mut self) -> News {
         std::mem::take(&mut self.news)
     }
 
@@ -94,7 +94,7 @@ impl Machine {
 
     /// Begins a turn: takes new batches, and fails those whose time is over. `cause` returns why a partition could not be
     /// written; it is given the partition and its last error.
-    pub(crate) fn turn(
+    pub fn turn(
         &mut self,
         now: Duration,
         cause: impl Fn(&PartitionQueue, Option<&ClientError>) -> Option<ClientError>,
@@ -116,7 +116,7 @@ impl Machine {
     }
 
     /// Returns the next request for each broker that `may_send` allows, until there are none.
-    pub(crate) fn requests(
+    pub fn requests(
         &mut self,
         now: Duration,
         view: &ClusterView,
@@ -150,7 +150,7 @@ impl Machine {
     }
 
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
-    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
+    pub fn answered(&mut self, now: Duration, sent: Vec<Sent>, answer: Result<ProduceResponse>) {
         self.partitions.answered(now, sent, answer);
         self.deliver(now);
     }
@@ -162,30 +162,30 @@ impl Machine {
     }
 
     /// Returns the request for the id of an idempotent producer, if it is needed and due.
-    pub(crate) fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
+    pub fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
         self.partitions.identity_request(now)
     }
 
     /// Handles the answer to [`Machine::identity_request`].
-    pub(crate) fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
+    pub fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.partitions.identified(now, answer);
         self.deliver(now);
     }
 
     /// Returns the next request of the transaction, if one is due.
-    pub(crate) fn transaction_call(&mut self, now: Duration) -> Option<Call> {
+    pub fn transaction_call(&mut self, now: Duration) -> Option<Call> {
         self.accumulator.transactions.as_ref()?.pass(|transaction| transaction.next_call(now))
     }
 
     /// Handles the answer to [`Machine::transaction_call`].
-    pub(crate) fn transaction_answered(&mut self, now: Duration, answer: Result<Response>) {
+    pub fn transaction_answered(&mut self, now: Duration, answer: Result<Response>) {
         if let Some(transactions) = &self.accumulator.transactions {
             transactions.pass(|transaction| transaction.answered(now, answer));
         }
     }
 
     /// Ends a turn: returns when the next one is due, unless something happens before.
-    pub(crate) fn wake_at(&mut self, now: Duration) -> Option<Duration> {
+    pub fn wake_at(&mut self, now: Duration) -> Option<Duration> {
         self.deliver(now);
         let transactions = self.accumulator.transactions.as_ref();
         let coordinator = transactions.and_then(|transactions| transactions.pass(|transaction| transaction.wake_at()));
@@ -209,7 +209,7 @@ impl Machine {
 
     /// Returns the transactions, which learn of each failed record.
     fn affected(&self) -> Option<&Transactions> {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "test-util"))]
         if self.forgets_failures {
             return None;
         }

@@ -16,16 +16,20 @@
 //! `send` appends to the batch of its partition under that partition's lock, and allocates only the batch. Like Kafka's
 //! producer it waits only for a topic's metadata and for memory, up to `max.block.ms`.
 
-pub(crate) mod accumulator;
+#[doc(hidden)]
+pub mod accumulator;
 pub mod bulk;
-pub(crate) mod coordinator;
+#[doc(hidden)]
+pub mod coordinator;
 pub mod delivery;
-pub(crate) mod machine;
+#[doc(hidden)]
+pub mod machine;
 pub mod partitioner;
 pub(crate) mod partitions;
 pub mod record_queue;
 mod sender;
-pub(crate) mod transaction;
+#[doc(hidden)]
+pub mod transaction;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,18 +37,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_config::Values;
+use strandline_record::Header;
 use tokio::task::JoinHandle;
-
-use crate::common::ids::{Timestamp, TopicPartition};
-use crate::config::Values;
-use crate::record::Header;
 
 use super::config::{NetworkConfig, ProducerConfig};
 use super::metadata::TopicView;
 use super::network::{Network, Wanted};
 use super::offsets::{CommittedOffset, Committer};
 use super::{ClientError, Doors, Result};
-
 use accumulator::{Accumulator, Refused};
 pub use bulk::Bulk;
 use coordinator::Transactions;
@@ -90,7 +92,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Creates a producer with the configuration `values` (of [`Scope::Producer`](crate::config::Scope::Producer)). The
+    /// Creates a producer with the configuration `values` (of [`Scope::Producer`](strandline_config::Scope::Producer)). The
     /// first request opens the first connection.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 
-use crate::client::metadata::TopicView;
+use crate::metadata::TopicView;
 
 /// Kafka's murmur2 (32 bits, seed 0x9747b28c).
 pub fn murmur2(data: &[u8]) -> u32 {

@@ -28,23 +28,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::config::{Jitter, ProducerConfig};
-use crate::client::metadata::ClusterView;
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, TopicPartition, Uuid};
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use crate::protocol::{ErrorCode, Str};
+use strandline_common::ids::{NodeId, TopicPartition, Uuid};
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::accumulator::PartitionQueue;
 use super::delivery::{BatchDelivery, Outcome};
+use crate::config::{Jitter, ProducerConfig};
+use crate::metadata::ClusterView;
+use crate::{ClientError, Result};
 use partition::{Identity, Moment, Next, Partition, Ready};
 
 /// The first version of Produce that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
 
 /// A batch in a request.
-pub(crate) struct Sent {
+pub struct Sent {
     /// The index of its partition.
     slot: usize,
     /// The id of its topic; [`Uuid::ZERO`] if it has none, with brokers before Kafka 2.8.

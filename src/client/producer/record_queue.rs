@@ -14,13 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::Timestamp;
+use strandline_record::Header;
 use tokio::sync::{Notify, watch};
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::Timestamp;
-use crate::record::Header;
-
 use super::{Delivery, NotSent, Producer, Record};
+use crate::{ClientError, Result};
 
 /// Called with the delivery of a queued record, once it was accepted or has failed permanently.
 pub type Taken = Box<dyn FnOnce(Delivery) + Send>;

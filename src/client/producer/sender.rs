@@ -11,21 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-
-use crate::client::config::ProducerConfig;
-use crate::client::connection::Reply;
-use crate::client::metadata::{BrokerView, ClusterView};
-use crate::client::network::{Network, Wanted};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::protocol::messages::produce::{ProduceRequest, ProduceResponse};
-use crate::protocol::{ApiKey, ErrorCode};
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_connection::Reply;
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::Accumulator;
 use super::machine::{Machine, Outgoing};
 use super::partitions::Sent;
 use super::transaction::Response;
+use crate::config::ProducerConfig;
+use crate::metadata::{BrokerView, ClusterView};
+use crate::network::{Network, Wanted};
+use crate::{ClientError, Result};
 use brokers::Brokers;
 
 type Task = Pin<Box<dyn Future<Output = Event> + Send>>;

@@ -6,18 +6,19 @@ mod transactions;
 
 use std::collections::HashMap;
 
-use super::*;
-use crate::client::testing::{Answer, FakeBroker, TOPIC_ID, doors, metadata, values, while_time_passes};
-use crate::common::clock::{Clock, ManualClock};
-use crate::config::Scope;
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
-use crate::protocol::messages::produce::{
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_config::Scope;
+use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, doors, metadata, values, while_time_passes};
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
+use strandline_protocol::messages::produce::{
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
-use crate::protocol::{ApiKey, ErrorCode};
-use crate::record::batch::increment_sequence;
-use crate::record::{Batch, batches};
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_record::batch::increment_sequence;
+use strandline_record::{Batch, batches};
+
+use super::*;
 
 /// The records in the broker's partitions, and its producer state for each.
 #[derive(Default)]

@@ -38,22 +38,22 @@ mod requests;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
-use crate::client::config::{Backoff, Jitter, ProducerConfig};
-use crate::client::offsets::Committer;
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::Str;
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::Str;
 
 use super::partitions::partition::Identity;
+use crate::config::{Backoff, Jitter, ProducerConfig};
+use crate::offsets::Committer;
+use crate::{ClientError, Result};
 use requests::Calls;
-pub(crate) use requests::{Call, Offsets, Request, Response};
+pub use requests::{Call, Offsets, Request, Response};
 
 /// The first delay while the coordinator completes the last transaction.
 const SOON: Duration = Duration::from_millis(20);
 
 /// A call of the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Ticket(u64);
+pub struct Ticket(pub u64);
 
 /// A call that waits for its result.
 #[derive(Debug, Clone, Copy)]
@@ -124,7 +124,7 @@ struct GroupOffsets {
 
 /// The transactions of a producer.
 #[derive(Debug)]
-pub(crate) struct Transaction {
+pub struct Transaction {
     id: Str,
     timeout_ms: i32,
     max_block: Duration,
@@ -196,7 +196,7 @@ impl Transaction {
     }
 
     /// Returns whether the open transaction can only be aborted.
-    pub(crate) fn must_abort(&self) -> bool {
+    pub fn must_abort(&self) -> bool {
         matches!(self.phase, Phase::Open) && self.current.failure.is_some()
     }
 
@@ -229,7 +229,7 @@ impl Transaction {
     }
 
     /// Begins a transaction.
-    pub(crate) fn begin(&mut self, now: Duration) -> Ticket {
+    pub fn begin(&mut self, now: Duration) -> Ticket {
         let waiting = self.waiting_call(now);
         let refusal = match &self.phase {
             _ if self.fatal.is_some() => self.fatal.clone(),
@@ -253,7 +253,7 @@ impl Transaction {
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
-    pub(crate) fn send_offsets(&mut self, committer: &Committer, offsets: &Offsets, now: Duration) -> Ticket {
+    pub fn send_offsets(&mut self, committer: &Committer, offsets: &Offsets, now: Duration) -> Ticket {
         let waiting = self.waiting_call(now);
         if !self.accepts() {
             let refusal = self.refusal();
@@ -271,7 +271,7 @@ impl Transaction {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if none is open.
-    pub(crate) fn close(&mut self) -> Result<()> {
+    pub fn close(&mut self) -> Result<()> {
         match self.phase {
             Phase::Idle | Phase::Beginning(_) => Err(self.fatal.clone().unwrap_or_else(not_open)),
             _ => {
@@ -282,14 +282,14 @@ impl Transaction {
     }
 
     /// Notes that the transaction is about to be aborted, so that its waiting batches fail.
-    pub(crate) fn abandon(&mut self) {
+    pub fn abandon(&mut self) {
         if matches!(self.phase, Phase::Open) {
             self.fail(ClientError::invalid("the transaction was aborted"));
         }
     }
 
     /// Ends the transaction. All its batches must be done.
-    pub(crate) fn end(&mut self, committed: bool, now: Duration) -> Ticket {
+    pub fn end(&mut self, committed: bool, now: Duration) -> Ticket {
         let waiting = self.waiting_call(now);
         if !committed {
             self.abandon();

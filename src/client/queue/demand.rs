@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 /// The time for which records are locked ahead.
 const AHEAD: Duration = Duration::from_millis(250);

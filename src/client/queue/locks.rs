@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use strandline_common::ids::{NodeId, Offset};
+use strandline_common::runs::Runs;
+
 use super::{Decision, PartitionId};
-use crate::common::ids::{NodeId, Offset};
-use crate::common::runs::Runs;
 
 /// How long before its end a lock is renewed, as a part of its duration.
 const EARLY: u32 = 2;
@@ -207,8 +208,9 @@ impl Locks {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::ids::Uuid;
+
     use super::*;
-    use crate::common::ids::Uuid;
 
     const PARTITION: PartitionId = (Uuid([1; 16]), 0);
     const LOCK: Duration = Duration::from_secs(30);

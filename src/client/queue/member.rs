@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use strandline_common::ids::NodeId;
+use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
 use super::{Inner, PartitionId, reader, start};
-use crate::client::network::{Purpose, Wanted};
-use crate::client::{ClientError, Result};
-use crate::common::ids::NodeId;
-use crate::protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
-use crate::protocol::{ErrorCode, Str};
+use crate::network::{Purpose, Wanted};
+use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

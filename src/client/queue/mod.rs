@@ -29,6 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::ids::{Offset, Uuid};
+use strandline_config::Values;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -36,9 +38,6 @@ use super::config::NetworkConfig;
 use super::consumer::FetchedBatch;
 use super::network::Network;
 use super::{ClientError, Doors, Result};
-use crate::common::ids::{Offset, Uuid};
-use crate::config::Values;
-
 use state::QueueState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.

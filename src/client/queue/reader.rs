@@ -8,19 +8,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
+use strandline_protocol::messages::share_fetch::{NodeEndpoint, PartitionData, ShareFetchResponse};
+use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::task::JoinHandle;
 
 use super::locks::{Kind, Report};
 use super::session::{Session, delivered};
 use super::state::Ready;
 use super::{Inner, PartitionId};
-use crate::client::metadata::{BrokerView, ClusterView};
-use crate::client::network::{Network, Purpose};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{NodeId, TopicPartition};
-use crate::protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
-use crate::protocol::messages::share_fetch::{NodeEndpoint, PartitionData, ShareFetchResponse};
-use crate::protocol::{ApiKey, ErrorCode};
+use crate::metadata::{BrokerView, ClusterView};
+use crate::network::{Network, Purpose};
+use crate::{ClientError, Result};
 
 /// The first version of both requests that knows renewals and strict limits.
 const RENEWS: i16 = 2;

@@ -10,15 +10,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::admin::Admin;
-use crate::client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use crate::client::fetch::FetchBatches;
-use crate::client::offsets::CommittedOffset;
-use crate::client::producer::{Producer, Record};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{Offset, TopicPartition};
-use crate::protocol::ErrorCode;
-use crate::record::{Header, RecordView, batches};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_record::{Header, RecordView, batches};
+
+use crate::admin::Admin;
+use crate::consumer::{Consumer, FetchedBatch, RebalanceEvent};
+use crate::fetch::FetchBatches;
+use crate::offsets::CommittedOffset;
+use crate::producer::{Producer, Record};
+use crate::{ClientError, Result};
 
 /// How the headers begin that a dead letter has in addition to those of its record.
 const PREFIX: &[u8] = b"__dlq.errors.";
@@ -70,7 +71,7 @@ pub async fn redrive(
     let Some(count) = counts.get(topic) else {
         return Err(ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("dead-letter topic {topic}")));
     };
-    let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), crate::client::offsets::LATEST));
+    let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), crate::offsets::LATEST));
     // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
     let ends = consumer.list_offsets(&latest.collect()).await?;
     let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();

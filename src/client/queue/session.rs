@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_protocol::Str;
+use strandline_protocol::messages::share_acknowledge::{self as acknowledge, ShareAcknowledgeRequest};
+use strandline_protocol::messages::share_fetch::{
+    AcquiredRecords, FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
+};
+use strandline_record::{BatchError, batches};
 
 use super::demand::Want;
 use super::locks::{Kind, Report};
 use super::{PartitionId, QueueConfig};
-use crate::client::consumer::FetchedBatch;
-use crate::common::ids::{Offset, TopicPartition, Uuid};
-use crate::protocol::Str;
-use crate::protocol::messages::share_acknowledge::{self as acknowledge, ShareAcknowledgeRequest};
-use crate::protocol::messages::share_fetch::{
-    AcquiredRecords, FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
-};
-use crate::record::{BatchError, batches};
+use crate::consumer::FetchedBatch;
 
 /// The epoch of the last request.
 const LAST: i32 = -1;
@@ -187,8 +187,9 @@ pub(super) fn delivered(partition: &Arc<TopicPartition>, records: &Bytes, acquir
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions};
+
     use super::*;
-    use crate::record::{BatchBuilder, BatchOptions};
 
     const TOPIC: Uuid = Uuid([1; 16]);
 

@@ -13,14 +13,14 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::ids::{NodeId, Uuid};
 use tokio::task::JoinHandle;
 
 use super::demand::{Demand, Want};
 use super::locks::{Kind, Locks};
 use super::{Counts, Job, JobId, PartitionId};
-use crate::client::ClientError;
-use crate::client::consumer::FetchedBatch;
-use crate::common::ids::{NodeId, Uuid};
+use crate::ClientError;
+use crate::consumer::FetchedBatch;
 
 /// How long a locked record waits for a caller. Then another member gets it.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -5,17 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::Doors;
-use crate::client::admin::Admin;
-use crate::client::admin::topics::NewTopic;
-use crate::client::producer::{Producer, Record};
-use crate::cluster::{BrokerSettings, ForkOptions, LocalCluster};
-use crate::common::clock::SystemClock;
-use crate::common::transport::Tcp;
-use crate::config::{Scope, Values};
-use crate::log::fs::memory::MemoryFs;
-use crate::record::batches;
-use crate::security::Security;
+use strandline_client::Doors;
+use strandline_client::admin::Admin;
+use strandline_client::admin::topics::NewTopic;
+use strandline_client::producer::{Producer, Record};
+use strandline_common::clock::SystemClock;
+use strandline_common::transport::Tcp;
+use strandline_config::{Scope, Values};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_record::batches;
+use strandline_security::Security;
+
+use crate::{BrokerSettings, ForkOptions, LocalCluster};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

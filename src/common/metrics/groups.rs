@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::samples::Samples;
 use super::table::Metric;
-use crate::common::ids::{Offset, TopicPartition};
+use crate::ids::{Offset, TopicPartition};
 
 /// A partition with its committed offset, and the number of records after that if it is known.
 pub type Progress<'a> = (&'a TopicPartition, Offset, Option<Offset>);

@@ -99,8 +99,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::common::metrics::histogram::Histogram;
-    use crate::common::metrics::samples::Value;
+    use crate::metrics::histogram::Histogram;
+    use crate::metrics::samples::Value;
 
     #[test]
     fn both_formats_have_the_same_samples() {

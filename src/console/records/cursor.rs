@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::common::ids::Offset;
+use strandline_common::ids::Offset;
 
 use super::reader::{Order, Reader};
 

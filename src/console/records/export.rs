@@ -16,11 +16,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::client::metadata::TopicView;
-use crate::common::datetime;
-use crate::console::answer::{Params, Problem, saved_as};
-use crate::console::{Console, topics};
+use strandline_client::metadata::TopicView;
+use strandline_common::datetime;
 
 use super::cursor::Cursor;
 use super::filter::Filter;
@@ -28,6 +25,8 @@ use super::plan::Plan;
 use super::reader::Reader;
 use super::record::{Cut, Data, Record, decode};
 use super::{Search, Start};
+use crate::answer::{Params, Problem, saved_as};
+use crate::{Console, topics};
 
 /// The number of records that are written at once.
 const ROWS: usize = 500;
@@ -44,7 +43,7 @@ enum Format {
 }
 
 #[derive(Debug, Deserialize)]
-pub(in crate::console) struct Wanted {
+pub(crate) struct Wanted {
     #[serde(default)]
     format: Format,
     /// Write keys and values with a schema as JSON.
@@ -65,7 +64,7 @@ struct Export {
 }
 
 /// Answers `GET /api/topics/{name}/export`.
-pub(in crate::console) async fn get(
+pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
     Params(mut search): Params<Search>,

@@ -1,11 +1,10 @@
 //! Which records match a search: by their key, by a text in them, or by both.
 
 use regex::bytes::{Regex, RegexBuilder};
-
-use crate::console::answer::Problem;
-use crate::record::RecordView;
+use strandline_record::RecordView;
 
 use super::{Search, escapes};
+use crate::answer::Problem;
 
 /// The filter of a search.
 #[derive(Debug, Default)]
@@ -44,8 +43,9 @@ impl Filter {
 
 #[cfg(test)]
 mod tests {
+    use strandline_record::{Batch, BatchBuilder, BatchOptions, Header};
+
     use super::*;
-    use crate::record::{Batch, BatchBuilder, BatchOptions, Header};
 
     #[test]
     fn text_is_found_in_every_part_of_a_record() {

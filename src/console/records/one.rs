@@ -7,14 +7,13 @@ use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
-
-use crate::client::fetch::FetchBatches;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::console::answer::{Params, Problem, saved_as};
-use crate::console::{Console, PATIENCE, SOON, topics};
-use crate::record::batches;
+use strandline_client::fetch::FetchBatches;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_record::batches;
 
 use super::record::{Cut, Record, decode};
+use crate::answer::{Params, Problem, saved_as};
+use crate::{Console, PATIENCE, SOON, topics};
 
 /// The part of a record that is sent as JSON. A larger value can be downloaded as a file.
 const WHOLE: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
@@ -22,7 +21,7 @@ const WHOLE: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
 const DECOMPRESSED: usize = 256 << 20;
 
 #[derive(Debug, Deserialize)]
-pub(in crate::console) struct Wanted {
+pub(crate) struct Wanted {
     partition: i32,
     offset: Offset,
     /// Return the bytes of this part instead.
@@ -37,7 +36,7 @@ enum Part {
 }
 
 /// Answers `GET /api/topics/{name}/record`.
-pub(in crate::console) async fn get(
+pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
     Params(Wanted { partition, offset, part }): Params<Wanted>,
@@ -55,7 +54,7 @@ pub(in crate::console) async fn get(
         check_crcs: true,
     };
     let fetched = console.ask(fetch.fetch(console.admin().network(), PATIENCE)).await?;
-    let wrong = |error: crate::record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
+    let wrong = |error: strandline_record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
     let Some(batch) = batches(&fetched.batches).next().transpose().map_err(wrong)? else { return Err(missing()) };
     if batch.is_control() {
         return Err(missing());

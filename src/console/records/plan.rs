@@ -7,16 +7,16 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use crate::client::metadata::TopicView;
-use crate::client::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
-use crate::client::producer::partitioner::partition_of_key;
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::console::answer::Problem;
-use crate::console::{Console, SOON};
+use strandline_client::metadata::TopicView;
+use strandline_client::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
+use strandline_client::producer::partitioner::partition_of_key;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 
 use super::cursor::Cursor;
 use super::reader::{Lane, Order};
 use super::{Search, Start};
+use crate::answer::Problem;
+use crate::{Console, SOON};
 
 /// The largest number of partitions that are read at a time.
 const LANES: usize = 64;

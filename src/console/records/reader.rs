@@ -10,18 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-
-use crate::client::consumer::batch::Aborted;
-use crate::client::fetch::FetchBatches;
-use crate::client::metadata::TopicView;
-use crate::client::network::Network;
-use crate::client::{ClientError, Result};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::console::{Console, PATIENCE};
-use crate::record::{BatchError, batches};
+use strandline_client::consumer::batch::Aborted;
+use strandline_client::fetch::FetchBatches;
+use strandline_client::metadata::TopicView;
+use strandline_client::network::Network;
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
 use super::record::{Cut, Record};
+use crate::{Console, PATIENCE};
 
 /// The size of the fetches of all lanes together, and the limits for one, in bytes.
 const CHUNKS: i32 = 16 << 20;

@@ -3,13 +3,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
-
-use crate::arrow::schema_values::json_text;
-use crate::common::ids::{Offset, Timestamp};
-use crate::record::RecordView;
-use crate::registry::Parsed;
-use crate::registry::client::RegistryClient;
-use crate::registry::framing::{self, KEY_HEADER, VALUE_HEADER};
+use strandline_arrow::schema_values::json_text;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_record::RecordView;
+use strandline_registry::Parsed;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 
 /// The largest key or value that is decoded by its schema.
 const MOST_DECODED: usize = 1 << 20;

@@ -1,12 +1,13 @@
 //! A quorum of one node: the metadata log and its snapshots preserve all changes, whenever power is lost.
 
+use strandline_common::ids::TopicPartition;
+use strandline_log::fs::memory::{Fault, choices};
+use strandline_log::fs::read_file;
+use strandline_log::{LogConfig, Origin};
+use strandline_metadata::records::RemoveTopicRecord;
+use strandline_record::{BatchBuilder, BatchOptions, ControlType, batches as batches_in};
+
 use super::*;
-use crate::common::ids::TopicPartition;
-use crate::log::fs::memory::{Fault, choices};
-use crate::log::fs::read_file;
-use crate::log::{LogConfig, Origin};
-use crate::metadata::records::RemoveTopicRecord;
-use crate::record::{BatchBuilder, BatchOptions, ControlType, batches as batches_in};
 
 async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>, limits: SnapshotLimits) -> Arc<Controller> {
     start(fs, clock, limits, (&Arc::default(), 1, &[1])).await.unwrap()

@@ -1,7 +1,8 @@
 //! How nodes join a quorum: with a formatted log dir, through a bootstrap server, and after the loss of a disk.
 
+use strandline_config::listener::place;
+
 use super::*;
-use crate::config::listener::place;
 
 /// Controllers that only know each other through bootstrap servers. Each has its own disk.
 #[derive(Default)]

@@ -1,8 +1,9 @@
 //! Quorums of three and five voters: elections, network partitions and restarts.
 
+use strandline_log::fs::memory::Fault;
+
 use super::quorum::Quorum;
 use super::*;
-use crate::log::fs::memory::Fault;
 
 #[tokio::test(start_paused = true)]
 async fn controllers_with_slow_links_agree_and_keep_their_leader() {
@@ -364,7 +365,7 @@ async fn a_voter_that_lost_its_disk_has_no_vote() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
     let other = quorum.others(leader)[0];
-    let way = |directory_id| crate::protocol::messages::quorum_vote::QuorumWay {
+    let way = |directory_id| strandline_protocol::messages::quorum_vote::QuorumWay {
         sender_id: leader,
         target_id: other,
         target_directory_id: directory_id,
@@ -386,8 +387,9 @@ async fn an_unreadable_quorum_request_is_refused_without_effect() {
     quorum.arrived("tide").await;
     let other = quorum.others(leader)[0];
     let node = &quorum.nodes[&other];
-    let way = crate::protocol::messages::quorum_vote::QuorumWay { target_id: other, ..Default::default() };
-    let of_term = |term| crate::protocol::messages::quorum_vote::QuorumTerm { term, voted_for: leader, leads: true };
+    let way = strandline_protocol::messages::quorum_vote::QuorumWay { target_id: other, ..Default::default() };
+    let of_term =
+        |term| strandline_protocol::messages::quorum_vote::QuorumTerm { term, voted_for: leader, leads: true };
     for term in [-1, i32::MAX] {
         let request = QuorumVoteRequest { way: way.clone(), vote: of_term(term), last_entry: None };
         assert_eq!(node.handle_vote(request).await.error_code, ErrorCode::INVALID_REQUEST);

@@ -19,12 +19,12 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use strandline_common::ids::LeaderEpoch;
+use strandline_log::fs::memory::{Fault, choices};
 use tokio::task::JoinHandle;
 
 use super::quorum::Quorum;
 use super::*;
-use crate::common::ids::LeaderEpoch;
-use crate::log::fs::memory::{Fault, choices};
 
 const STEPS: usize = 80;
 
@@ -336,7 +336,7 @@ fn acknowledged_changes_survive_random_failures() {
         return;
     }
     let first = number("STRANDLINE_FIRST_STORM").unwrap_or(0);
-    let storms = crate::common::soak::seeds("STRANDLINE_STORMS", 50);
+    let storms = strandline_common::soak::seeds("STRANDLINE_STORMS", 50);
     let answered: usize = (first..first + storms).map(|seed| play(seed, false)).sum();
     println!("{storms} storms from {first} on: {answered} proposals answered");
     // If nothing is acknowledged, the test proves nothing.

@@ -1,11 +1,11 @@
 //! Administrative requests for groups: describe, list, delete.
 
 use bytes::Bytes;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::ErrorCode;
 
 use super::classic::group::{ClassicGroup, GroupState};
 use super::kind::GroupKind;
-use crate::common::ids::{Offset, TopicPartition};
-use crate::protocol::ErrorCode;
 
 /// A group for the response of DescribeGroups.
 #[derive(Debug, Clone, PartialEq)]
@@ -77,7 +77,7 @@ pub struct DeletedGroup {
 }
 
 /// Describes a group, or reports that there is none.
-pub(in crate::coordinator) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> DescribedGroup {
+pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> DescribedGroup {
     let Some(group) = group else {
         return DescribedGroup {
             error: ErrorCode::GROUP_ID_NOT_FOUND,
@@ -108,7 +108,7 @@ pub(in crate::coordinator) fn describe(group_id: &str, group: Option<&ClassicGro
 }
 
 /// Returns the group for a list if it passes the filters. Case does not matter, and an empty filter accepts all groups.
-pub(in crate::coordinator) fn list(group: &dyn GroupKind, states: &[String], types: &[String]) -> Option<ListedGroup> {
+pub(crate) fn list(group: &dyn GroupKind, states: &[String], types: &[String]) -> Option<ListedGroup> {
     let passes =
         |filter: &[String], word: &str| filter.is_empty() || filter.iter().any(|w| w.trim().eq_ignore_ascii_case(word));
     (passes(states, group.state_name()) && passes(types, group.type_name())).then(|| ListedGroup {

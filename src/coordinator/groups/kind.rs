@@ -2,18 +2,19 @@
 //!
 //! To add a type, implement [`GroupKind`] in a module beside `classic` and add a variant to [`Group`].
 
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
+
 use super::classic::group::{ClassicGroup, GroupState};
 use super::consumer::ConsumerGroup;
 use super::offsets::CommitRequest;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
-use crate::common::ids::Timestamp;
-use crate::coordinator::records::Record;
-use crate::protocol::ErrorCode;
+use crate::records::Record;
 
 /// A group of any type.
 #[derive(Debug, Clone)]
-pub(in crate::coordinator) enum Group {
+pub(crate) enum Group {
     /// A group whose members send JoinGroup and SyncGroup.
     Classic(ClassicGroup),
     /// A group whose members send ConsumerGroupHeartbeat.
@@ -26,7 +27,7 @@ pub(in crate::coordinator) enum Group {
 
 /// When the offsets of a group begin to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinator) enum Expiry {
+pub(crate) enum Expiry {
     /// Not in the current state of the group.
     Never,
     /// At their commit.
@@ -36,7 +37,7 @@ pub(in crate::coordinator) enum Expiry {
 }
 
 /// What the code for offsets, lists and clean-up needs from a group.
-pub(in crate::coordinator) trait GroupKind {
+pub(crate) trait GroupKind {
     /// Returns its id.
     fn id(&self) -> &str;
 
@@ -91,7 +92,7 @@ pub(in crate::coordinator) trait GroupKind {
 
 impl Group {
     /// Returns the common interface of the group.
-    pub(in crate::coordinator) fn kind(&self) -> &dyn GroupKind {
+    pub(crate) fn kind(&self) -> &dyn GroupKind {
         match self {
             Group::Classic(group) => group,
             Group::Consumer(group) => group,

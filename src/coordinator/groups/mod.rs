@@ -5,10 +5,10 @@
 pub mod admin;
 pub mod classic;
 pub mod consumer;
-pub(in crate::coordinator) mod kind;
+pub(crate) mod kind;
 pub mod offsets;
-pub(in crate::coordinator) mod pending;
-pub(in crate::coordinator) mod replicated;
+pub(crate) mod pending;
+pub(crate) mod replicated;
 pub mod share;
 pub mod streams;
 pub mod times;

@@ -17,13 +17,14 @@
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_protocol::ErrorCode;
+
 use super::kind::{Expiry, GroupKind};
 use super::pending::PendingOffsets;
 use super::replicated::Replicated;
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
-use crate::coordinator::WriteId;
-use crate::coordinator::records::Record;
-use crate::protocol::ErrorCode;
+use crate::WriteId;
+use crate::records::Record;
 
 /// A committed offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +104,7 @@ impl CommitReply {
     }
 
     /// Replaces all successful results with an error.
-    pub(in crate::coordinator) fn failed(mut self, error: ErrorCode) -> CommitReply {
+    pub(crate) fn failed(mut self, error: ErrorCode) -> CommitReply {
         for (_, partition) in self.topics.iter_mut().flat_map(|(_, partitions)| partitions).map(|p| ((), &mut p.1)) {
             if *partition == ErrorCode::NONE {
                 *partition = error;
@@ -136,7 +137,7 @@ pub type FetchedTopic = (String, Vec<(i32, Option<CommittedOffset>)>);
 
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(in crate::coordinator) struct Offsets {
+pub(crate) struct Offsets {
     /// The offsets as they are in the log.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<i32, CommittedOffset>>>,
     /// What readers see instead while a change is not replicated.
@@ -145,13 +146,7 @@ pub(in crate::coordinator) struct Offsets {
 
 impl Offsets {
     /// Applies a record, which sets or deletes an offset.
-    pub(in crate::coordinator) fn apply(
-        &mut self,
-        group_id: &str,
-        topic: &str,
-        partition: i32,
-        value: Option<&CommittedOffset>,
-    ) {
+    pub(crate) fn apply(&mut self, group_id: &str, topic: &str, partition: i32, value: Option<&CommittedOffset>) {
         if let Some(value) = value {
             let topics = self.groups.entry(group_id.to_owned()).or_default();
             topics.entry(topic.to_owned()).or_default().insert(partition, value.clone());
@@ -170,13 +165,13 @@ impl Offsets {
     }
 
     /// Lets readers see the current value of an offset until the write that changes it is replicated.
-    pub(in crate::coordinator) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: WriteId) {
+    pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: WriteId) {
         let current = self.groups.get(group_id).and_then(|topics| topics.get(topic)?.get(&partition));
         self.replicated.keep((group_id, topic, partition), current, changed_by);
     }
 
     /// Lets readers see the offsets of a write that is replicated.
-    pub(in crate::coordinator) fn advance(&mut self, records: &[Record], changed_by: WriteId) {
+    pub(crate) fn advance(&mut self, records: &[Record], changed_by: WriteId) {
         for record in records {
             if let Record::Offset { group_id, topic, partition, value } = record {
                 self.replicated.advance((group_id, topic, *partition), value.as_ref(), changed_by);
@@ -217,7 +212,7 @@ impl Offsets {
     }
 
     /// Returns the committed offsets of a group by topic and partition.
-    pub(in crate::coordinator) fn committed(&self, group_id: &str) -> Vec<(TopicPartition, Offset)> {
+    pub(crate) fn committed(&self, group_id: &str) -> Vec<(TopicPartition, Offset)> {
         let committed = |(topic, partition, committed): (&str, i32, &CommittedOffset)| {
             (TopicPartition::new(topic, partition), committed.offset)
         };
@@ -225,12 +220,12 @@ impl Offsets {
     }
 
     /// Returns the number of stored offsets.
-    pub(in crate::coordinator) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.groups.values().flat_map(|topics| topics.values()).map(BTreeMap::len).sum()
     }
 
     /// Returns the offsets for the response to OffsetFetch, for one group.
-    pub(in crate::coordinator) fn fetch(&self, group_id: &str, topics: &FetchTopics) -> Vec<FetchedTopic> {
+    pub(crate) fn fetch(&self, group_id: &str, topics: &FetchTopics) -> Vec<FetchedTopic> {
         match topics {
             FetchTopics::Named(topics) => topics
                 .iter()
@@ -255,12 +250,12 @@ impl Offsets {
     }
 
     /// Returns the records that delete all offsets of a group.
-    pub(in crate::coordinator) fn delete_all(&self, group_id: &str) -> Vec<Record> {
+    pub(crate) fn delete_all(&self, group_id: &str) -> Vec<Record> {
         self.of_group(group_id).map(|(topic, partition, _)| Record::offset(group_id, topic, partition, None)).collect()
     }
 
     /// Returns the records that delete all groups' offsets of deleted topics. `is_deleted` checks a topic's name and id.
-    pub(in crate::coordinator) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<Record> {
+    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<Record> {
         let ids = self.groups.keys();
         ids.flat_map(|group_id| {
             let gone = self.of_group(group_id).filter(|(topic, _, offset)| is_deleted(topic, offset.topic_id));
@@ -270,7 +265,7 @@ impl Offsets {
     }
 
     /// Returns the response to OffsetDelete, and the records that delete the offsets.
-    pub(in crate::coordinator) fn delete(
+    pub(crate) fn delete(
         &self,
         group: &dyn GroupKind,
         topics: &[(String, Vec<i32>)],
@@ -297,7 +292,7 @@ impl Offsets {
     }
 
     /// Returns the records that delete the expired offsets of a group, and whether no offsets are left.
-    pub(in crate::coordinator) fn expire(
+    pub(crate) fn expire(
         &self,
         group: &dyn GroupKind,
         now: Timestamp,
@@ -331,11 +326,7 @@ impl Offsets {
 }
 
 /// Returns the response to an accepted commit, and its records.
-pub(in crate::coordinator) fn commit(
-    request: CommitRequest,
-    now: Timestamp,
-    metadata_max: usize,
-) -> (CommitReply, Vec<Record>) {
+pub(crate) fn commit(request: CommitRequest, now: Timestamp, metadata_max: usize) -> (CommitReply, Vec<Record>) {
     let expire_timestamp = (request.retention_time_ms != -1).then(|| now.saturating_add(request.retention_time_ms));
     let mut records = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());

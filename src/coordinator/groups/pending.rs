@@ -9,16 +9,17 @@
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::ProducerId;
+
 use super::offsets::CommittedOffset;
-use crate::common::ids::ProducerId;
-use crate::coordinator::records::Record;
+use crate::records::Record;
 
 /// A group, a topic and a partition.
 pub(super) type Place = (String, String, i32);
 
 /// The pending offsets by producer. `None`: a later commit has replaced the offset.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(in crate::coordinator) struct PendingOffsets {
+pub(crate) struct PendingOffsets {
     producers: BTreeMap<ProducerId, BTreeMap<Place, Option<CommittedOffset>>>,
 }
 
@@ -28,7 +29,7 @@ pub(super) fn place(group_id: &str, topic: &str, partition: i32) -> Place {
 
 impl PendingOffsets {
     /// Adds an offset of a producer's transaction.
-    pub(in crate::coordinator) fn add(
+    pub(crate) fn add(
         &mut self,
         producer_id: ProducerId,
         (group_id, topic, partition): (&str, &str, i32),
@@ -39,7 +40,7 @@ impl PendingOffsets {
     }
 
     /// Handles a plain commit (`replaced`) or a deletion of an offset.
-    pub(in crate::coordinator) fn overrule(&mut self, group_id: &str, topic: &str, partition: i32, replaced: bool) {
+    pub(crate) fn overrule(&mut self, group_id: &str, topic: &str, partition: i32, replaced: bool) {
         if self.producers.is_empty() {
             return;
         }
@@ -55,7 +56,7 @@ impl PendingOffsets {
     }
 
     /// Ends a producer's transaction. Returns the records that take effect.
-    pub(in crate::coordinator) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<Record> {
+    pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<Record> {
         let places = self.producers.remove(&producer_id).unwrap_or_default();
         let record = |((group_id, topic, partition), value): (Place, Option<CommittedOffset>)| {
             value.map(|value| Record::Offset { group_id, topic, partition, value: Some(value) })
@@ -64,7 +65,7 @@ impl PendingOffsets {
     }
 
     /// Returns whether a transaction with an offset of this partition is open.
-    pub(in crate::coordinator) fn contains(&self, group_id: &str, topic: &str, partition: i32) -> bool {
+    pub(crate) fn contains(&self, group_id: &str, topic: &str, partition: i32) -> bool {
         if self.producers.is_empty() {
             return false;
         }
@@ -73,7 +74,7 @@ impl PendingOffsets {
     }
 
     /// Returns the topics and partitions of a group with pending offsets.
-    pub(in crate::coordinator) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32)> {
+    pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32)> {
         let places = self.producers.values().flat_map(BTreeMap::keys);
         let places = places.filter(move |(group, ..)| group == group_id);
         places.map(|(_, topic, partition)| (topic.as_str(), *partition))

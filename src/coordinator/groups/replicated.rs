@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use super::offsets::CommittedOffset;
 use super::pending::{Place, place};
-use crate::coordinator::WriteId;
+use crate::WriteId;
 
 /// The offsets with a change that is not replicated yet.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(in crate::coordinator) struct Replicated {
+pub(crate) struct Replicated {
     offsets: BTreeMap<Place, Value>,
 }
 
@@ -25,7 +25,7 @@ struct Value {
 
 impl Replicated {
     /// Keeps the value of an offset that a write changes.
-    pub(in crate::coordinator) fn keep(
+    pub(crate) fn keep(
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
         offset: Option<&CommittedOffset>,
@@ -36,7 +36,7 @@ impl Replicated {
     }
 
     /// Handles a change that all in-sync replicas have.
-    pub(in crate::coordinator) fn advance(
+    pub(crate) fn advance(
         &mut self,
         (group_id, topic, partition): (&str, &str, i32),
         offset: Option<&CommittedOffset>,
@@ -55,12 +55,7 @@ impl Replicated {
     }
 
     /// Returns the replicated value of an offset whose last change is not replicated yet.
-    pub(in crate::coordinator) fn get(
-        &self,
-        group_id: &str,
-        topic: &str,
-        partition: i32,
-    ) -> Option<Option<&CommittedOffset>> {
+    pub(crate) fn get(&self, group_id: &str, topic: &str, partition: i32) -> Option<Option<&CommittedOffset>> {
         if self.offsets.is_empty() {
             return None;
         }
@@ -68,10 +63,7 @@ impl Replicated {
     }
 
     /// Returns these values of a group, by topic and partition.
-    pub(in crate::coordinator) fn of_group(
-        &self,
-        group_id: &str,
-    ) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
+    pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
         let places = self.offsets.range(place(group_id, "", i32::MIN)..);
         let places = places.take_while(move |((group, ..), _)| group == group_id);
         places.map(|((_, topic, partition), value)| (topic.as_str(), *partition, value.offset.as_ref()))

@@ -1,9 +1,9 @@
 //! The times of share groups and streams groups: the broker's, or those that a group sets for itself; and when the members
 //! of a group that changes send heartbeats.
 
-use crate::config::Values;
-use crate::config::group::TimeKeys;
-use crate::metadata::image::Configs;
+use strandline_config::Values;
+use strandline_config::group::TimeKeys;
+use strandline_metadata::image::Configs;
 
 /// The heartbeat interval while partitions or tasks move.
 const SHORT_INTERVAL_MS: i64 = 100;

@@ -1,34 +1,35 @@
 //! Requests and deadlines of consumer groups. Each changes a copy of its group, which replaces the group as soon as the
 //! records of the change are in the log.
 
+use strandline_common::ids::Timestamp;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+
 use super::GroupShard;
-use crate::common::ids::Timestamp;
-use crate::coordinator::WriteId;
-use crate::coordinator::groups::classic::heartbeat::HeartbeatRequest;
-use crate::coordinator::groups::classic::join::{JoinReply, JoinRequest};
-use crate::coordinator::groups::classic::leave::{LeaveReply, LeaveRequest};
-use crate::coordinator::groups::classic::rebalance;
-use crate::coordinator::groups::classic::sync::{SyncReply, SyncRequest};
-use crate::coordinator::groups::consumer::group::{LEFT_FOR_A_WHILE, Member};
-use crate::coordinator::groups::consumer::heartbeat::{
+use crate::WriteId;
+use crate::groups::classic::heartbeat::HeartbeatRequest;
+use crate::groups::classic::join::{JoinReply, JoinRequest};
+use crate::groups::classic::leave::{LeaveReply, LeaveRequest};
+use crate::groups::classic::rebalance;
+use crate::groups::classic::sync::{SyncReply, SyncRequest};
+use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, Member};
+use crate::groups::consumer::heartbeat::{
     self, ConsumerConfig, ConsumerHeartbeat, ConsumerHeartbeatReply, HeartbeatResult, Refused, Topics, View,
 };
-use crate::coordinator::groups::consumer::records::{ConsumerRecord, MemberState};
-use crate::coordinator::groups::consumer::{Change, ConsumerGroup, classic, migration, target};
-use crate::coordinator::groups::kind::{Group, GroupKind};
-use crate::coordinator::machine::{ReplyToken, Token};
-use crate::coordinator::records::Record;
-use crate::coordinator::step::{After, Reply, Step};
-use crate::coordinator::timers::TimerKey;
-use crate::metadata::Image;
-use crate::protocol::ErrorCode;
+use crate::groups::consumer::records::{ConsumerRecord, MemberState};
+use crate::groups::consumer::{Change, ConsumerGroup, classic, migration, target};
+use crate::groups::kind::{Group, GroupKind};
+use crate::machine::{ReplyToken, Token};
+use crate::records::Record;
+use crate::step::{After, Reply, Step};
+use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
 const RETRY_MS: i64 = 1_000;
 
 /// A consumer group with a change that is being written.
 #[derive(Debug)]
-pub(in crate::coordinator) struct ChangedGroup {
+pub(crate) struct ChangedGroup {
     /// The changed group; a classic one if only classic members are left.
     group: Group,
     /// The member whose request caused the change.

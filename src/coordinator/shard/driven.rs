@@ -1,21 +1,21 @@
 //! The methods that the runtime calls: the log, the time, and the cluster's metadata.
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Timestamp};
+use strandline_config::Values;
+use strandline_metadata::{Image, ResourceType, plan};
+use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::shares::ShareEvent;
 use super::{GroupConfig, GroupShard};
-use crate::common::ids::{LeaderEpoch, Timestamp};
-use crate::config::Values;
-use crate::coordinator::groups::classic::{Context, join, rebalance, sync};
-use crate::coordinator::groups::consumer::records::StateCodes;
-use crate::coordinator::groups::kind::Group;
-use crate::coordinator::groups::share::{ShareAnswer, ShareCall};
-use crate::coordinator::machine::{Coordinator, Producer, WriteId};
-use crate::coordinator::records::{Record, RecordError};
-use crate::coordinator::step::{After, Reply, Step};
-use crate::coordinator::timers::TimerKey;
-use crate::metadata::{Image, ResourceType, plan};
-use crate::protocol::{EncodeError, ErrorCode};
+use crate::groups::classic::{Context, join, rebalance, sync};
+use crate::groups::consumer::records::StateCodes;
+use crate::groups::kind::Group;
+use crate::groups::share::{ShareAnswer, ShareCall};
+use crate::machine::{Coordinator, Producer, WriteId};
+use crate::records::{Record, RecordError};
+use crate::step::{After, Reply, Step};
+use crate::timers::TimerKey;
 
 impl Coordinator for GroupShard {
     type Record = Record;

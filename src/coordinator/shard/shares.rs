@@ -11,24 +11,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::{Offset, Timestamp, Uuid};
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+
 use super::GroupShard;
-use crate::common::ids::{Offset, Timestamp, Uuid};
-use crate::coordinator::WriteId;
-use crate::coordinator::groups::admin::DeletedGroup;
-use crate::coordinator::groups::consumer::heartbeat::{Refused, not_written};
-use crate::coordinator::groups::kind::{Group, GroupKind};
-use crate::coordinator::groups::share::heartbeat::{
+use crate::WriteId;
+use crate::groups::admin::DeletedGroup;
+use crate::groups::consumer::heartbeat::{Refused, not_written};
+use crate::groups::kind::{Group, GroupKind};
+use crate::groups::share::heartbeat::{
     self, ShareConfig, ShareHeartbeat, ShareHeartbeatResult, Sizes, late_reply, sizes,
 };
-use crate::coordinator::groups::share::records::ShareRecord;
-use crate::coordinator::groups::share::states::Moves;
-use crate::coordinator::groups::share::{ShareAnswer, ShareChange, ShareGroup};
-use crate::coordinator::machine::{ReplyToken, Token};
-use crate::coordinator::records::Record;
-use crate::coordinator::step::{After, Reply, Step, write_error};
-use crate::coordinator::timers::TimerKey;
-use crate::metadata::Image;
-use crate::protocol::ErrorCode;
+use crate::groups::share::records::ShareRecord;
+use crate::groups::share::states::Moves;
+use crate::groups::share::{ShareAnswer, ShareChange, ShareGroup};
+use crate::machine::{ReplyToken, Token};
+use crate::records::Record;
+use crate::step::{After, Reply, Step, write_error};
+use crate::timers::TimerKey;
 
 /// How long a heartbeat waits for the states of its partitions at most.
 const MOST_WAIT_MS: i64 = 2_000;
@@ -77,7 +78,7 @@ pub(super) struct Shares {
 
 /// A share group with a change that is being written.
 #[derive(Debug)]
-pub(in crate::coordinator) struct ChangedShare {
+pub(crate) struct ChangedShare {
     group: ShareGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,
@@ -85,7 +86,7 @@ pub(in crate::coordinator) struct ChangedShare {
 
 /// What follows when all in-sync replicas have a change of a share group.
 #[derive(Debug)]
-pub(in crate::coordinator) struct ShareReplies {
+pub(crate) struct ShareReplies {
     group_id: String,
     reply: Option<(ReplyToken, Reply)>,
     wait: Option<Wait>,
@@ -93,7 +94,7 @@ pub(in crate::coordinator) struct ShareReplies {
 
 impl ShareReplies {
     /// Removes and returns the replies that wait for the write.
-    pub(in crate::coordinator) fn take(&mut self) -> Vec<(ReplyToken, Reply)> {
+    pub(crate) fn take(&mut self) -> Vec<(ReplyToken, Reply)> {
         let wait = self.wait.take().map(|wait| wait.refused(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
         self.reply.take().into_iter().chain(wait).collect()
     }

@@ -2,29 +2,30 @@
 //!
 //! As for consumer groups, each changes a copy of its group, which replaces the group as soon as the change is in the log.
 
+use strandline_common::ids::Timestamp;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+
 use super::GroupShard;
-use crate::common::ids::Timestamp;
-use crate::coordinator::WriteId;
-use crate::coordinator::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::coordinator::groups::consumer::heartbeat::Refused;
-use crate::coordinator::groups::kind::Group;
-use crate::coordinator::groups::share::heartbeat::sizes;
-use crate::coordinator::groups::streams::heartbeat::{self, StreamsConfig, StreamsHeartbeat, StreamsHeartbeatResult};
-use crate::coordinator::groups::streams::records::{StreamsRecord, ThreadState};
-use crate::coordinator::groups::streams::{StreamsChange, StreamsGroup, topology};
-use crate::coordinator::machine::{ReplyToken, Token};
-use crate::coordinator::records::Record;
-use crate::coordinator::step::{After, Reply, Step};
-use crate::coordinator::timers::TimerKey;
-use crate::metadata::Image;
-use crate::protocol::ErrorCode;
+use crate::WriteId;
+use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
+use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::kind::Group;
+use crate::groups::share::heartbeat::sizes;
+use crate::groups::streams::heartbeat::{self, StreamsConfig, StreamsHeartbeat, StreamsHeartbeatResult};
+use crate::groups::streams::records::{StreamsRecord, ThreadState};
+use crate::groups::streams::{StreamsChange, StreamsGroup, topology};
+use crate::machine::{ReplyToken, Token};
+use crate::records::Record;
+use crate::step::{After, Reply, Step};
+use crate::timers::TimerKey;
 
 /// How long after a failed write the change that a timer caused is tried again.
 const RETRY_MS: i64 = 1_000;
 
 /// A streams group with a change that is being written.
 #[derive(Debug)]
-pub(in crate::coordinator) struct ChangedStreams {
+pub(crate) struct ChangedStreams {
     group: StreamsGroup,
     /// The member that has sent a heartbeat.
     member: Option<String>,

@@ -15,14 +15,14 @@ mod streams;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use strandline_common::ids::Uuid;
+use strandline_metadata::Image;
 
 use super::*;
-use crate::common::ids::Uuid;
-use crate::coordinator::groups::classic::leave::LeavingMember;
-use crate::coordinator::groups::classic::member::Protocol;
-use crate::coordinator::groups::offsets::{CommitPartition, CommitTopic, CommittedOffset};
-use crate::coordinator::{Coordinator, ReplyToken, WriteId, groups};
-use crate::metadata::Image;
+use crate::groups::classic::leave::LeavingMember;
+use crate::groups::classic::member::Protocol;
+use crate::groups::offsets::{CommitPartition, CommitTopic, CommittedOffset};
+use crate::{Coordinator, ReplyToken, WriteId, groups};
 
 const SESSION: i32 = 10_000;
 const REBALANCE: i32 = 60_000;

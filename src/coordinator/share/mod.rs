@@ -19,7 +19,7 @@ pub mod states;
 
 pub use shard::ShareShard;
 
-use crate::common::ids::Uuid;
+use strandline_common::ids::Uuid;
 
 /// One partition in one share group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -9,13 +9,13 @@
 //! Crash: a state is its last record of type 0 and all later records of type 1. Records are there completely or not at all.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
+use strandline_common::runs::Run;
+use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::ShareKey;
 use super::states::{Progress, RecordState, StateBatch};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
-use crate::common::runs::Run;
-use crate::coordinator::records::RecordError;
-use crate::protocol::{EncodeError, Message, Str, message};
+use crate::records::RecordError;
 
 message! {
     /// The key of a share partition's state.

@@ -15,11 +15,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_protocol::ErrorCode;
+
 use super::ShareKey;
 use super::records::{Record, Snapshot, StateRecord, Update};
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::coordinator::machine::{self, ReplyToken, Token, Write, WriteId, replies};
-use crate::protocol::ErrorCode;
+use crate::machine::{self, ReplyToken, Token, Write, WriteId, replies};
 
 pub use stored::StoredState;
 

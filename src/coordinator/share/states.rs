@@ -1,7 +1,7 @@
 //! The stored state of a share partition: which of its records are done, and how often the others were delivered.
 
-use crate::common::ids::Offset;
-use crate::common::runs::{Run, Runs};
+use strandline_common::ids::Offset;
+use strandline_common::runs::{Run, Runs};
 
 /// The stored state of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use regex::Regex;
+use strandline_common::ids::{ProducerId, Timestamp, TopicPartition};
 
 use super::transaction::{Transaction, TransactionState};
-use crate::common::ids::{ProducerId, Timestamp, TopicPartition};
-use crate::coordinator::machine::Producer;
+use crate::machine::Producer;
 
 /// States that Kafka names and that are never listed.
 const NEVER_LISTED: [&str; 2] = ["Dead", "PrepareEpochFence"];

@@ -18,10 +18,11 @@
 //! "invalid" is INVALID_TXN_STATE. An abort without any partition raises the epoch: a client sends it if its first write
 //! failed, and that write may still arrive.
 
+use strandline_protocol::ErrorCode;
+
 use super::shard::{Known, Situation, Verdict};
 use super::transaction::{LAST_EPOCH, Outcome, RAISES_EPOCH, Transaction, TransactionState};
-use crate::coordinator::machine::Producer;
-use crate::protocol::ErrorCode;
+use crate::machine::Producer;
 
 /// An EndTxn request.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,11 +12,12 @@
 //!   the epoch before                    the current producer again, because the first answer was lost (KIP-360)
 //!   another epoch                       PRODUCER_FENCED
 
+use strandline_protocol::ErrorCode;
+
 use super::end::abort;
 use super::shard::{Known, Situation, Verdict};
 use super::transaction::{LAST_EPOCH, Transaction, TransactionState};
-use crate::coordinator::machine::Producer;
-use crate::protocol::ErrorCode;
+use crate::machine::Producer;
 
 /// An InitProducerId request.
 #[derive(Debug, Clone, PartialEq, Eq)]

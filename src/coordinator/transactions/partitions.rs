@@ -12,11 +12,12 @@
 
 use std::collections::BTreeSet;
 
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::ErrorCode;
+
 use super::shard::{Known, Situation, Verdict};
 use super::transaction::{Transaction, TransactionState};
-use crate::common::ids::TopicPartition;
-use crate::coordinator::machine::Producer;
-use crate::protocol::ErrorCode;
+use crate::machine::Producer;
 
 /// A request to add partitions to a transaction, or to verify that they are in it.
 #[derive(Debug, Clone, PartialEq, Eq)]

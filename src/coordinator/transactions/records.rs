@@ -15,12 +15,12 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::transaction::{Transaction, TransactionState};
-use crate::common::ids::TopicPartition;
-use crate::coordinator::machine::Producer;
-use crate::coordinator::records::RecordError;
-use crate::protocol::{EncodeError, Message, Str, message};
+use crate::machine::Producer;
+use crate::records::RecordError;
 
 message! {
     /// The key of a transactional id's record.

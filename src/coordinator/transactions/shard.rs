@@ -9,16 +9,17 @@ mod driven;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use strandline_common::ids::{LeaderEpoch, ProducerId, Timestamp, TopicPartition};
+use strandline_config::{Values, broker};
+use strandline_protocol::ErrorCode;
+
 use super::admin::{DescribedTransaction, ListedTransaction, TransactionFilter};
 use super::end::{self, EndReply, EndRequest};
 use super::init::{self, InitReply, InitRequest};
 use super::partitions::{self, JoinReply, JoinRequest};
 use super::records::Record;
 use super::transaction::{Transaction, TransactionState};
-use crate::common::ids::{LeaderEpoch, ProducerId, Timestamp, TopicPartition};
-use crate::config::{Values, broker};
-use crate::coordinator::machine::{self, Producer, ReplyToken, Token, WriteId, replies};
-use crate::protocol::ErrorCode;
+use crate::machine::{self, Producer, ReplyToken, Token, WriteId, replies};
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]

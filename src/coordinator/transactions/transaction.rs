@@ -11,8 +11,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::ids::{ProducerEpoch, ProducerId, Timestamp, TopicPartition};
-use crate::coordinator::machine::Producer;
+use strandline_common::ids::{ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+
+use crate::machine::Producer;
 
 /// The highest epoch that a client may have.
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch::MAX - 1;

@@ -12,10 +12,11 @@
 
 use std::collections::{HashMap, HashSet};
 
+use strandline_common::ids::{Offset, ProducerId, Timestamp};
+use strandline_record::Batch;
+
 use super::LastBatch;
-use crate::common::ids::{Offset, ProducerId, Timestamp};
-use crate::log::transaction_index::AbortedTxn;
-use crate::record::Batch;
+use crate::transaction_index::AbortedTxn;
 
 /// What happens to a marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,16 +17,17 @@ use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use strandline_common::ids::Offset;
+use strandline_record::{Batch, EndTxnMarker, RecordView};
+
 use super::markers::{Fate, Markers};
 use super::{Cleaned, Compaction, LastBatch};
-use crate::common::ids::Offset;
-use crate::log::append::DECOMPRESSED_LIMIT;
-use crate::log::error::StorageError;
-use crate::log::fs::{File, OpenMode, remove_if_there, with_suffix};
-use crate::log::log::shape;
-use crate::log::segment::{self, LOG, Segment};
-use crate::log::transaction_index::AbortedTxn;
-use crate::record::{Batch, EndTxnMarker, RecordView};
+use crate::append::DECOMPRESSED_LIMIT;
+use crate::error::StorageError;
+use crate::fs::{File, OpenMode, remove_if_there, with_suffix};
+use crate::log::shape;
+use crate::segment::{self, LOG, Segment};
+use crate::transaction_index::AbortedTxn;
 
 /// The memory overhead of a map entry, in bytes.
 const MAP_ENTRY: usize = 64;
@@ -275,6 +276,6 @@ fn each_batch(
     result
 }
 
-fn invalid(error: crate::record::BatchError) -> io::Error {
+fn invalid(error: strandline_record::BatchError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

@@ -94,8 +94,8 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 ///
 /// ```
 /// use std::{path::Path, sync::Arc};
-/// use strandline::log::fs::faulty::{Breakage, DiskFault, Faults};
-/// use strandline::log::fs::{FileSystem, OpenMode, memory::MemoryFs};
+/// use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+/// use strandline_log::fs::{FileSystem, OpenMode, memory::MemoryFs};
 /// let faults = Faults::default();
 /// let disk = faults.of(Arc::new(MemoryFs::new()));
 /// faults.set(vec![DiskFault { breakage: Breakage::Full, names: Some("*.log".to_owned()), times: Some(1) }]);

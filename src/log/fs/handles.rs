@@ -245,7 +245,7 @@ mod tests {
     use std::io::IoSlice;
 
     use super::*;
-    use crate::log::fs::RealFs;
+    use crate::fs::RealFs;
 
     #[test]
     fn no_more_files_than_the_limit_stay_open_and_closed_ones_open_again() {

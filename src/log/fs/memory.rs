@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_common::ids::Timestamp;
 
 use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, Stat, Volume, holder_text};
-use crate::common::ids::Timestamp;
 
 /// The size that a disk in memory reports.
 const TOTAL: u64 = 1 << 30;
@@ -590,7 +590,7 @@ pub fn choices(seed: u64) -> impl FnMut(usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::fs::read_file;
+    use crate::fs::read_file;
 
     fn write(fs: &MemoryFs, path: &str, bytes: &[u8]) -> Arc<dyn File> {
         let file = fs.open(Path::new(path), OpenMode::Create).unwrap();

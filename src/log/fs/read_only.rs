@@ -147,7 +147,7 @@ impl Map for Copied {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::fs::RealFs;
+    use crate::fs::RealFs;
 
     #[test]
     fn a_read_only_file_system_reads_files_and_refuses_changes() {

@@ -292,7 +292,7 @@ impl File for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::fs::{Durability, read_file, replace_file};
+    use crate::fs::{Durability, read_file, replace_file};
 
     #[test]
     fn a_map_sees_later_writes() {

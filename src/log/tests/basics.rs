@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use strandline_record::{Codec, TimestampType};
+
 use super::*;
-use crate::log::fs::RealFs;
-use crate::log::fs::memory::MemoryFs;
-use crate::log::{AppendError, ReadError};
-use crate::record::{Codec, TimestampType};
+use crate::fs::RealFs;
+use crate::fs::memory::MemoryFs;
+use crate::{AppendError, ReadError};
 
 fn memory() -> SharedFs {
     Arc::new(MemoryFs::new())
@@ -111,7 +112,7 @@ fn a_topic_can_replace_timestamps_and_compression() {
     let info = log.append_as_leader(batch_at(5, &["a", "b"]), 0, NOW).unwrap();
     assert_eq!(info.log_append_time, NOW);
     let read = log.reader().read(0, 1000, i64::MAX, true).unwrap();
-    let found = crate::record::Batch::parse(&read.records).unwrap();
+    let found = strandline_record::Batch::parse(&read.records).unwrap();
     assert_eq!((found.codec().unwrap(), found.max_timestamp()), (Codec::Zstd, NOW));
     assert_eq!(records(&read.records), [(0, "a".to_owned()), (1, "b".to_owned())]);
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use strandline_record::Codec;
+
 use super::*;
-use crate::log::fs::memory::{Fault, MemoryFs, choices};
-use crate::record::Codec;
+use crate::fs::memory::{Fault, MemoryFs, choices};
 
 /// Enough for all keys of these tests.
 const ROOM: usize = 1 << 20;

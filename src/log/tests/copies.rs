@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_common::ids::Uuid;
+use strandline_record::EndTxnMarker;
+
 use super::*;
-use crate::common::ids::Uuid;
-use crate::log::fs::memory::MemoryFs;
-use crate::log::{Origin, shared_offsets};
-use crate::record::EndTxnMarker;
+use crate::fs::memory::MemoryFs;
+use crate::{Origin, shared_offsets};
 
 const PRODUCER: ProducerState = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
 

@@ -4,11 +4,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_record::EndTxnMarker;
+
 use super::*;
-use crate::log::fs::OpenMode;
-use crate::log::fs::memory::{Fault, MemoryFs, choices};
-use crate::log::{AppendError, Origin};
-use crate::record::EndTxnMarker;
+use crate::fs::OpenMode;
+use crate::fs::memory::{Fault, MemoryFs, choices};
+use crate::{AppendError, Origin};
 
 /// The operations of a test, and how far the log was synced at each point.
 struct Story {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
-use crate::log::fs::memory::MemoryFs;
-use crate::log::producer_history;
+use crate::fs::memory::MemoryFs;
+use crate::producer_history;
 
 /// When the records of a backfill were created.
 const LONG_AGO: Timestamp = 1_357_000_000_000;
@@ -88,7 +88,7 @@ fn a_snapshot_without_its_history_is_completed_from_the_log() {
         let path = producer_history::path(Path::new("/flights-0"), 20);
         story.fs.remove_file(&path).unwrap();
         if let Some(bytes) = damage {
-            crate::log::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::log::fs::Durability::Lazy).unwrap();
+            crate::fs::replace_file(story.fs.as_ref(), &path, bytes, crate::fs::Durability::Lazy).unwrap();
         }
         story.log = Log::open(LogOptions { clean: true, ..options(&story.fs, "/flights-0", small()) }).unwrap().0;
         story.send(5..10, true);

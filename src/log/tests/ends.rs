@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
-use crate::log::ReadError;
-use crate::log::fs::memory::{MemoryFs, choices};
-use crate::log::fs::{FileSystem, RealFs};
+use crate::ReadError;
+use crate::fs::memory::{MemoryFs, choices};
+use crate::fs::{FileSystem, RealFs};
 
 /// Creates a log of `count` batches of two records, ten milliseconds apart.
 fn filled(fs: &SharedFs, count: i64, config: LogConfig) -> Log {

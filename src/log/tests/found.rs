@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
-use crate::log::fs::memory::MemoryFs;
-use crate::log::fs::{FileSystem, OpenMode};
-use crate::log::producer_snapshot;
-use crate::log::producer_state::{ProducerEntry, ProducerStates};
+use crate::fs::memory::MemoryFs;
+use crate::fs::{FileSystem, OpenMode};
+use crate::producer_snapshot;
+use crate::producer_state::{ProducerEntry, ProducerStates};
 
 #[test]
 fn a_producer_snapshot_with_offsets_past_its_own_is_skipped() {

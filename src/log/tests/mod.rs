@@ -12,12 +12,12 @@ mod read_only;
 mod transactions;
 
 use bytes::Bytes;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_record::{BatchBuilder, BatchOptions, Compression, ProducerState, batches};
 
 use super::fs::SharedFs;
 use super::fs::handles::Handles;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
-use crate::common::ids::{Offset, Timestamp, TopicPartition};
-use crate::record::{BatchBuilder, BatchOptions, Compression, ProducerState, batches};
 
 /// The current time in most tests.
 pub(super) const NOW: Timestamp = 1_700_000_000_000;

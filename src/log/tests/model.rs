@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::ReadError;
-use crate::log::fs::memory::{MemoryFs, choices};
+use crate::ReadError;
+use crate::fs::memory::{MemoryFs, choices};
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_record::{Codec, EndTxnMarker};
+
 use super::*;
-use crate::log::fs::memory::{MemoryFs, choices};
-use crate::log::fs::{FileSystem, OpenMode};
-use crate::log::{FoundLog, LogDir, LogReader, Origin, ReadOnlyDir, StorageError};
-use crate::record::{Codec, EndTxnMarker};
+use crate::fs::memory::{MemoryFs, choices};
+use crate::fs::{FileSystem, OpenMode};
+use crate::{FoundLog, LogDir, LogReader, Origin, ReadOnlyDir, StorageError};
 
 const ROOT: &str = "/";
 
@@ -161,7 +162,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     let fs = MemoryFs::new();
     let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "4711").unwrap();
     dir.claim(None, 3).unwrap();
-    let mut log = dir.create_log(flights(), crate::common::ids::Uuid::random(), small(), NOW).unwrap();
+    let mut log = dir.create_log(flights(), strandline_common::ids::Uuid::random(), small(), NOW).unwrap();
     fill(&mut log, 60);
     log.delete_records(11);
     let expected = read(&log.reader());
@@ -169,7 +170,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
     assert!(held.to_string().contains("in use by the broker of process 4711"), "{held}");
     let starts = [(flights(), log.log_start_offset())].into_iter().collect();
     log.close(NOW).unwrap();
-    dir.write_checkpoint(crate::log::checkpoint::LOG_START, &starts).unwrap();
+    dir.write_checkpoint(crate::checkpoint::LOG_START, &starts).unwrap();
     dir.mark_clean(1).unwrap();
     drop((log, dir));
 
@@ -189,7 +190,7 @@ fn a_closed_data_dir_is_trusted_and_one_in_use_is_refused() {
 fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
     let fs = MemoryFs::new();
     let dir = LogDir::open(Handles::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "1").unwrap();
-    let mut log = dir.create_log(flights(), crate::common::ids::Uuid::random(), small(), NOW).unwrap();
+    let mut log = dir.create_log(flights(), strandline_common::ids::Uuid::random(), small(), NOW).unwrap();
     fill_more(&mut log);
     log.close(NOW).unwrap();
     let whole = read(&log.reader());

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strandline_common::ids::{ProducerEpoch, ProducerId};
+use strandline_record::EndTxnMarker;
+
 use super::*;
-use crate::common::ids::{ProducerEpoch, ProducerId};
-use crate::log::Origin;
-use crate::log::fs::memory::{MemoryFs, choices};
-use crate::log::testing::committed;
-use crate::record::EndTxnMarker;
+use crate::Origin;
+use crate::fs::memory::{MemoryFs, choices};
+use crate::testing::committed;
 
 fn config() -> LogConfig {
     LogConfig { compact: true, delete: false, min_cleanable_dirty_ratio: 0.01, delete_retention_ms: 1000, ..small() }

@@ -1,9 +1,9 @@
 //! Tests of the decision: the rules of Kafka's `StandardAuthorizer`.
 
 use proptest::prelude::*;
+use strandline_protocol::acl::{AclFilter, NameFilter};
 
 use super::*;
-use crate::protocol::acl::{AclFilter, NameFilter};
 
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
 
@@ -158,7 +158,7 @@ proptest! {
 
 #[test]
 fn a_snapshot_keeps_the_entries_and_those_of_later_versions() {
-    use crate::metadata::Image;
+    use crate::Image;
 
     let known = record(&acl("deny User:bob WRITE TOPIC flights*"), Uuid::random());
     let MetadataRecord::AccessControlEntry(record) = known.clone() else { panic!() };
@@ -169,7 +169,7 @@ fn a_snapshot_keeps_the_entries_and_those_of_later_versions() {
     for record in [known, later(kept), later(removed)] {
         image.apply(&record).unwrap();
     }
-    let remove = crate::metadata::records::RemoveAccessControlEntryRecord { id: removed };
+    let remove = crate::records::RemoveAccessControlEntryRecord { id: removed };
     image.apply(&MetadataRecord::RemoveAccessControlEntry(remove)).unwrap();
     let records = image.records();
     assert_eq!(records.len(), 2);

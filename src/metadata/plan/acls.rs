@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::{Acl, AclFilter, ResourceKind, WILDCARD};
+
 use super::Refusal;
-use crate::common::ids::Uuid;
-use crate::metadata::acls;
-use crate::metadata::image::Image;
-use crate::metadata::records::{MetadataRecord, RemoveAccessControlEntryRecord};
-use crate::protocol::ErrorCode;
-use crate::protocol::acl::{Acl, AclFilter, ResourceKind, WILDCARD};
+use crate::acls;
+use crate::image::Image;
+use crate::records::{MetadataRecord, RemoveAccessControlEntryRecord};
 
 /// Returns the records that create these entries. An entry that exists needs none.
 pub fn create_acls<'a>(image: &Image, acls: impl IntoIterator<Item = &'a Acl>) -> Vec<MetadataRecord> {

@@ -6,8 +6,8 @@
 //! only some partitions at a time, because clients must learn of each new leader.
 
 use super::failover::{each, first_ready};
-use crate::metadata::image::{Image, PartitionImage};
-use crate::metadata::records::MetadataRecord;
+use crate::image::{Image, PartitionImage};
+use crate::records::MetadataRecord;
 
 /// Returns the records that make preferred replicas leaders, for at most `most` partitions.
 pub fn prefer_leaders(image: &Image, most: usize) -> Vec<MetadataRecord> {

@@ -6,14 +6,15 @@
 //! it has lost nothing and stays eligible. None of this is necessary for the only broker of a cluster, because no other
 //! broker can take over or could have been the leader in the meantime.
 
+use strandline_common::ids::{NodeId, ProducerId, Uuid};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{FEATURES, Plan, Refusal, failover, features};
-use crate::common::ids::{NodeId, ProducerId, Uuid};
-use crate::metadata::image::{EndpointImage, Image};
-use crate::metadata::records::{
+use crate::image::{EndpointImage, Image};
+use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
 };
-use crate::protocol::{ErrorCode, Str};
 
 /// The size of a block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1_000;

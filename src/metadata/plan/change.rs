@@ -22,10 +22,11 @@
 //! eligible. There are two exceptions. A replica that has lost its disk leaves the ISR if there are others. And if the feature is disabled while no replica is in sync, the eligible ones stay
 //! eligible until one is the leader.
 
+use strandline_common::ids::{NodeId, Uuid};
+
 use super::failover::{NO_LEADER, change_of};
-use crate::common::ids::{NodeId, Uuid};
-use crate::metadata::image::{BrokerImage, Image, PartitionImage, RECOVERING, ResourceType, TopicImage};
-use crate::metadata::records::PartitionChangeRecord;
+use crate::image::{BrokerImage, Image, PartitionImage, RECOVERING, ResourceType, TopicImage};
+use crate::records::PartitionChangeRecord;
 
 /// The feature that keeps replicas eligible when they leave the ISR.
 pub(super) const ELIGIBLE_FEATURE: &str = "eligible.leader.replicas.version";

@@ -6,15 +6,16 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use strandline_common::ids::NodeId;
+use strandline_config::alter::{Alteration, apply};
+use strandline_config::{ConfigError, Owner, Scope, Source, Values};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::change::{MIN_IN_SYNC, keeps_eligible};
 use super::failover::change_of;
 use super::{Plan, Refusal};
-use crate::common::ids::NodeId;
-use crate::config::alter::{Alteration, apply};
-use crate::config::{ConfigError, Owner, Scope, Source, Values};
-use crate::metadata::image::{Configs, Image, ResourceType, TopicImage};
-use crate::metadata::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
-use crate::protocol::{ErrorCode, Str};
+use crate::image::{Configs, Image, ResourceType, TopicImage};
+use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
 impl From<ConfigError> for Refusal {
     fn from(error: ConfigError) -> Refusal {
@@ -109,7 +110,7 @@ pub fn replace_configs(
     check(broker, (kind, name), &have, &wanted)?;
     if kind == ResourceType::Topic {
         let values = |configs: &Configs| Values::stored(Owner::topic(name), broker.clone(), configs).0;
-        crate::config::tiered::check_change(&values(&have), &values(&wanted))
+        strandline_config::tiered::check_change(&values(&have), &values(&wanted))
             .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
     }
     let min_changes = have.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);

@@ -9,14 +9,15 @@
 //! expire    by the same principals; a negative period deletes the token at once, even if it has expired
 //! ```
 
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::principal::Principal;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::delegation::TokenKey;
+
 use super::Refusal;
-use crate::common::ids::{Timestamp, Uuid};
-use crate::common::principal::Principal;
-use crate::metadata::delegation_tokens::DelegationToken;
-use crate::metadata::image::Image;
-use crate::metadata::records::{MetadataRecord, RemoveDelegationTokenRecord};
-use crate::protocol::{ErrorCode, Str};
-use crate::security::delegation::TokenKey;
+use crate::delegation_tokens::DelegationToken;
+use crate::image::Image;
+use crate::records::{MetadataRecord, RemoveDelegationTokenRecord};
 
 /// The configuration of tokens.
 #[derive(Debug, Clone)]

@@ -5,12 +5,13 @@
 //! no leader (`change`). The leader epoch increases with each new leader, and the partition epoch with every change. A
 //! leader that requests another ISR sends both epochs, so that a request based on old metadata is rejected.
 
+use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
+use strandline_protocol::ErrorCode;
+
 use super::change::Change;
 use super::{LogEnds, Plan, Refusal};
-use crate::common::ids::{LeaderEpoch, NodeId, Uuid};
-use crate::metadata::image::{BrokerImage, Image, PartitionImage, TopicImage};
-use crate::metadata::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
-use crate::protocol::ErrorCode;
+use crate::image::{BrokerImage, Image, PartitionImage, TopicImage};
+use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
 /// There is no leader.
 pub const NO_LEADER: NodeId = -1;
@@ -277,20 +278,20 @@ pub(super) mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
+    use strandline_config::Values;
 
     use super::*;
-    use crate::config::Values;
-    use crate::metadata::plan::change::tests::{keep, restart};
-    use crate::metadata::plan::{self, CreateTopic};
+    use crate::plan::change::tests::{keep, restart};
+    use crate::plan::{self, CreateTopic};
 
-    pub(in crate::metadata::plan) const BROKERS: i32 = 5;
+    pub(in crate::plan) const BROKERS: i32 = 5;
 
-    pub(in crate::metadata::plan) fn apply(image: &mut Image, records: impl IntoIterator<Item = MetadataRecord>) {
+    pub(in crate::plan) fn apply(image: &mut Image, records: impl IntoIterator<Item = MetadataRecord>) {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());
     }
 
     /// Creates five brokers, and a topic whose partitions have these replicas.
-    pub(in crate::metadata::plan) fn cluster(replicas: &[&[NodeId]]) -> Image {
+    pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> Image {
         let mut image = Image::default();
         for id in 1..=BROKERS {
             let registration = plan::Registration::new(id, ("localhost", 9092), Uuid::random());
@@ -304,7 +305,7 @@ pub(super) mod tests {
     }
 
     /// Creates a topic `t` whose partitions have these replicas. Their number may differ, as after a reassignment.
-    pub(in crate::metadata::plan) fn create(image: &mut Image, replicas: &[&[NodeId]]) {
+    pub(in crate::plan) fn create(image: &mut Image, replicas: &[&[NodeId]]) {
         let assignments = BTreeMap::from([(0, replicas[0].to_vec())]);
         let new_topic =
             CreateTopic { name: "t".into(), partitions: -1, replication_factor: -1, assignments, ..Default::default() };
@@ -317,18 +318,18 @@ pub(super) mod tests {
         apply(image, others.collect::<Vec<_>>());
     }
 
-    pub(in crate::metadata::plan) fn fence(image: &mut Image, id: NodeId) {
+    pub(in crate::plan) fn fence(image: &mut Image, id: NodeId) {
         let records = fence_broker(image, id);
         apply(image, records);
     }
 
-    pub(in crate::metadata::plan) fn unfence(image: &mut Image, id: NodeId) {
+    pub(in crate::plan) fn unfence(image: &mut Image, id: NodeId) {
         let records = unfence_broker(image, id);
         apply(image, records);
     }
 
     /// Returns the ISR request of partition 0's leader.
-    pub(in crate::metadata::plan) fn isr_request(image: &Image, isr: &[NodeId]) -> AlterIsr {
+    pub(in crate::plan) fn isr_request(image: &Image, isr: &[NodeId]) -> AlterIsr {
         let topic = image.topic("t").unwrap();
         let partition = &topic.partitions[0];
         let epoch = |id| image.broker(id).map_or(-1, |broker| broker.epoch);

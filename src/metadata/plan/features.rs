@@ -17,13 +17,14 @@
 //! A cluster that an earlier release created has no level for the newer kinds of groups. They are served once all
 //! registered brokers support them, and the next registration stores their levels.
 
+use strandline_common::ids::NodeId;
+use strandline_protocol::{ErrorCode, Str};
+
 use super::change::{ELIGIBLE_FEATURE, MIN_IN_SYNC};
 use super::configs::config_record;
 use super::{Plan, Refusal, Registration};
-use crate::common::ids::NodeId;
-use crate::metadata::image::{BrokerImage, Image, ResourceType};
-use crate::metadata::records::{FeatureLevelRecord, MetadataRecord};
-use crate::protocol::{ErrorCode, Str};
+use crate::image::{BrokerImage, Image, ResourceType};
+use crate::records::{FeatureLevelRecord, MetadataRecord};
 
 /// The feature with the format of all records.
 const METADATA_VERSION_FEATURE: &str = "metadata.version";

@@ -10,11 +10,12 @@
 //! response contains its current state. This module does not check when the last heartbeat of a broker arrived; the owner of the
 //! sessions fences it.
 
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+
 use super::{Refusal, failover};
-use crate::common::ids::NodeId;
-use crate::metadata::image::{BrokerImage, Image};
-use crate::metadata::records::{BrokerRegistrationChangeRecord, MetadataRecord};
-use crate::protocol::ErrorCode;
+use crate::image::{BrokerImage, Image};
+use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord};
 
 /// The state that a broker reports and requests (BrokerHeartbeat).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,10 +96,11 @@ fn leads(image: &Image, id: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::ids::Uuid;
+
     use super::*;
-    use crate::common::ids::Uuid;
-    use crate::metadata::plan::failover::tests::create;
-    use crate::metadata::plan::{self, NO_LEADER, Registration};
+    use crate::plan::failover::tests::create;
+    use crate::plan::{self, NO_LEADER, Registration};
 
     fn apply(image: &mut Image, records: Vec<MetadataRecord>) {
         records.into_iter().for_each(|record| image.apply(&record).unwrap());

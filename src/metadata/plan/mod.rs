@@ -43,7 +43,7 @@ pub use replicas::add_replicas;
 pub use scram::{NewScram, ScramChange, ScramResults, alter_scram, credential_record};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
 
-use crate::protocol::ErrorCode;
+use strandline_protocol::ErrorCode;
 
 /// Why a request is rejected: the error code, and a message that explains it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
 
 /// Returns the replicas of `count` partitions, `factor` each, the leader first. `factor` is at most the number of
 /// `brokers`.

@@ -12,13 +12,14 @@
 //! controller, with one exception: if the new target contains a replica that was being removed, it stays, but Kafka's
 //! controller still removes it.
 
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+
 use super::change::Change;
 use super::topics::check_replicas;
 use super::{Plan, Refusal};
-use crate::common::ids::NodeId;
-use crate::metadata::image::{Image, PartitionImage};
-use crate::metadata::records::MetadataRecord;
-use crate::protocol::ErrorCode;
+use crate::image::{Image, PartitionImage};
+use crate::records::MetadataRecord;
 
 /// The target of a partition's reassignment.
 #[derive(Debug, Clone, PartialEq, Eq)]

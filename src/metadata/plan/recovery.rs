@@ -15,11 +15,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
+
 use super::change::Change;
 use super::failover::NO_LEADER;
-use crate::common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
-use crate::metadata::image::{Image, PartitionImage, TopicImage};
-use crate::metadata::records::MetadataRecord;
+use crate::image::{Image, PartitionImage, TopicImage};
+use crate::records::MetadataRecord;
 
 /// A replicated partition without a leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,7 +168,7 @@ mod tests {
     use super::super::change::tests::{keep, restart};
     use super::super::failover::tests::{apply, cluster, fence, unfence};
     use super::*;
-    use crate::metadata::plan::{self, Election, Registration};
+    use crate::plan::{self, Election, Registration};
 
     const PATIENCE: Duration = Duration::from_secs(9);
 

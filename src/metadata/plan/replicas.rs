@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use strandline_common::ids::NodeId;
+
 use super::reassign::{Reassign, reassign};
-use crate::common::ids::NodeId;
-use crate::metadata::image::{BrokerImage, Image, PartitionImage};
-use crate::metadata::records::MetadataRecord;
+use crate::image::{BrokerImage, Image, PartitionImage};
+use crate::records::MetadataRecord;
 
 /// Brings each partition of `topic` that has fewer than `factor` replicas as close to it as the brokers allow.
 ///

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strandline_protocol::{ErrorCode, Str};
+use strandline_security::sasl::scram::{Credential, LEAST_ITERATIONS};
 
 use super::Refusal;
-use crate::metadata::image::{Image, scram_hash};
-use crate::metadata::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
-use crate::protocol::{ErrorCode, Str};
-use crate::security::sasl::scram::{Credential, LEAST_ITERATIONS};
+use crate::image::{Image, scram_hash};
+use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
 /// The most iterations that Kafka allows.
 const MOST_ITERATIONS: i32 = 16_384;
@@ -107,8 +107,9 @@ pub fn credential_record(user: &str, mechanism: i8, credential: &Credential) -> 
 
 #[cfg(test)]
 mod tests {
+    use strandline_security::sasl::scram::Hash;
+
     use super::*;
-    use crate::security::sasl::scram::Hash;
 
     fn set(user: &str, mechanism: i8, iterations: i32) -> ScramChange {
         let new = Some(NewScram { salt: vec![1], salted: vec![2; 32], iterations });

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_config::{Values, broker as broker_key, tiered, topic};
+use strandline_protocol::{ErrorCode, Str};
+
 use super::{Plan, Refusal, configs, placement};
-use crate::common::ids::{NodeId, Uuid};
-use crate::config::{Values, broker as broker_key, tiered, topic};
-use crate::metadata::image::{BrokerImage, Configs, Image, ResourceType, TopicImage};
-use crate::metadata::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
-use crate::metadata::topic_name;
-use crate::protocol::{ErrorCode, Str};
+use crate::image::{BrokerImage, Configs, Image, ResourceType, TopicImage};
+use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
+use crate::topic_name;
 
 /// How many partitions one request may create, as in Apache Kafka.
 const MAX_PARTITIONS_AT_ONCE: usize = 10_000;

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use strandline_common::principal::Principal;
+
 use super::{ANY, Operation, PatternType, Permission, ResourceKind};
-use crate::common::principal::Principal;
 
 /// Matches every name, every user (`User:*`) and every address.
 pub const WILDCARD: &str = "*";
@@ -29,7 +30,7 @@ pub struct Acl {
 
 impl Acl {
     /// Returns whether the entry applies to a client and an operation. The resource is not compared.
-    pub(crate) fn applies(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
+    pub fn applies(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
         let is_everyone = self.principal.kind == Principal::USER && self.principal.name == WILDCARD;
         let is_operation = self.operation == Operation::All
             || self.operation == operation

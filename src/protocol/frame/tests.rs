@@ -2,12 +2,11 @@
 
 use bytes::Buf;
 
-use crate::protocol::ApiKey;
-use crate::protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use crate::protocol::messages::fetch::{FetchRequest, FetchResponse};
-use crate::protocol::primitives::DecodeProblem;
-
 use super::*;
+use crate::ApiKey;
+use crate::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use crate::messages::fetch::{FetchRequest, FetchResponse};
+use crate::primitives::DecodeProblem;
 
 /// Returns the frame without its size field, after checking the size.
 fn body(mut frame: Frame) -> Bytes {

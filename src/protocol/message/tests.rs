@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::protocol::primitives::{DecodeProblem, EncodeProblem, Encoder, Seed, Str, Wire};
-
 use super::*;
+use crate::primitives::{DecodeProblem, EncodeProblem, Encoder, Seed, Str, Wire};
 
 message! {
     /// A message with one field of each kind.

@@ -7,7 +7,7 @@
 //!  2  PRODUCER_FENCED             4  TRANSACTION_ABORTABLE (KIP-890)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The transaction and the group.

@@ -8,7 +8,7 @@
 //!  3  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions to add. Up to version 3 the request has the fields of one transaction.

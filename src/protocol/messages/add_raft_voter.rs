@@ -3,8 +3,9 @@
 //! Versions 0-1.
 //!   1  whether to wait until the change is committed
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The new voter.

@@ -2,7 +2,7 @@
 //!
 //! Version 0, flexible; between brokers and controllers only.
 
-use crate::protocol::{ErrorCode, message};
+use crate::{ErrorCode, message};
 
 message! {
     /// The broker that needs producer ids.

@@ -6,8 +6,9 @@
 //!  2  topic ids (KIP-841)     3  the ISR with the epochs of its brokers (KIP-903)
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, message};
 
 message! {
     /// The new ISRs of partitions that the broker leads.

@@ -6,7 +6,7 @@
 //!  1  whether a move may change the number of replicas (KIP-860)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions to reassign.

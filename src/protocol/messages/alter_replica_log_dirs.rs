@@ -2,7 +2,7 @@
 //!
 //! Versions 1-2; 2 is flexible.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The new log dirs of replicas.

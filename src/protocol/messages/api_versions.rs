@@ -11,7 +11,7 @@
 //! The response's header has no tagged fields in any version. A request in an unknown version gets a version 0 response
 //! with UNSUPPORTED_VERSION, because a client must be able to read it before it knows the broker's versions.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests the supported APIs.

@@ -2,8 +2,9 @@
 //!
 //! Versions 0-1 (KIP-631, KIP-858), flexible from the start; between brokers and controllers only.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, message};
 
 message! {
     /// A broker's heartbeat.

@@ -6,8 +6,9 @@
 //!  2  log dirs     3  the epoch before a clean stop     4  features that begin at level 0
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// A broker that has started.

@@ -6,8 +6,9 @@
 //!  1  whether a member uses the classic protocol
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The groups to describe.

@@ -6,8 +6,9 @@
 //!  1  a regular expression over topic names; the client chooses its own member id (KIP-1082)
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The changes since the last heartbeat. Unchanged fields are null or -1.

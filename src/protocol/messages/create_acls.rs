@@ -6,7 +6,7 @@
 //!  1  (the oldest supported)     2  flexible     3  the resource type USER
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The entries to create.

@@ -2,7 +2,7 @@
 //!
 //! Versions 0-3; 1 and 3 changed nothing on the wire, 2 is flexible.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The topics that get more partitions.

@@ -2,7 +2,7 @@
 //!
 //! Versions 0-3; 1 changed nothing on the wire, 2 is flexible, 3 adds the error message.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The groups to delete.

@@ -2,7 +2,7 @@
 //!
 //! Versions 0-2; 1 changed nothing on the wire, 2 is flexible.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions and offsets.

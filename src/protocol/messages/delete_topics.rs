@@ -8,8 +8,9 @@
 //!  4  flexible
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The topics to delete: by name in versions up to 5, by name or id from 6.

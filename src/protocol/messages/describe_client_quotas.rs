@@ -2,7 +2,7 @@
 //!
 //! Versions 0-1; 1 is flexible.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The filter. An entity must match all components.

@@ -6,7 +6,7 @@
 //!  1  brokers or controllers (KIP-919)     2  fenced brokers too (KIP-1073)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests the description of the cluster.

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The owners whose tokens are described; null means all.

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The groups to describe.

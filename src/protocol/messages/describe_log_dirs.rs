@@ -7,7 +7,7 @@
 //!  3  an error for the whole response                5  whether a dir takes no new replicas (KIP-1066)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions to describe.

@@ -4,8 +4,9 @@
 //! Versions 0-2.
 //!   1  when a replica last fetched and last caught up     2  error messages, directory ids, the voters' listeners
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partition to describe, which must be that of the metadata.

@@ -3,8 +3,9 @@
 //! Version 0. Unlike Metadata, it returns eligible leader replicas, creates no topics, and ends an incomplete response
 //! with a cursor.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The topics to describe.

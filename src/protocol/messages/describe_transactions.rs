@@ -2,7 +2,7 @@
 //!
 //! Version 0.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The ids to describe.

@@ -6,7 +6,7 @@
 //!  1  unclean elections (KIP-460)     2  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions that need an election.

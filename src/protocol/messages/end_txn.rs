@@ -8,7 +8,7 @@
 //!  3  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The transaction and its outcome.

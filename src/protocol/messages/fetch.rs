@@ -18,8 +18,9 @@
 //! The first batch of a response is complete even if it exceeds every limit. The client must ignore bytes after the
 //! last complete batch, and records before the requested offset.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Records, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Records, Str, message};
 
 message! {
     /// The partitions to read, and how long to wait for records.

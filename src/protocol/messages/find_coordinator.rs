@@ -9,7 +9,7 @@
 //!  3  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests the coordinator of one key, or from version 4 on of several.

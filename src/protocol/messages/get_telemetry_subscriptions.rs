@@ -2,8 +2,9 @@
 //!
 //! Version 0, flexible from the start.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests the subscriptions that match the client.

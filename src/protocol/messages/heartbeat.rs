@@ -7,7 +7,7 @@
 //!  2  no change on the wire   4  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// A member's heartbeat.

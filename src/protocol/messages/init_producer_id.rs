@@ -7,7 +7,7 @@
 //!  2  flexible                    4  the response may be PRODUCER_FENCED      5  TRANSACTION_ABORTABLE (KIP-890)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests a producer id.

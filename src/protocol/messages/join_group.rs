@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// A member that joins.

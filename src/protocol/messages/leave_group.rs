@@ -7,7 +7,7 @@
 //!  2  no change on the wire   4  flexible                  5  the reason for leaving (KIP-800)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The members that leave: one, or from version 3 on any number.

@@ -2,7 +2,7 @@
 //!
 //! Versions 0-1; 0 has client metrics only, 1 has every type (KIP-1142).
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The types of resources to list.

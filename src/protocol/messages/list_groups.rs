@@ -7,7 +7,7 @@
 //!  2  no change on the wire   4  by state, with the state (KIP-518)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Filters for the groups to list.

@@ -11,7 +11,7 @@
 //!  6  flexible
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// Requests an offset for each partition.

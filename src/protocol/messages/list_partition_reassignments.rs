@@ -2,7 +2,7 @@
 //!
 //! Version 0, flexible.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The partitions to list.

@@ -3,7 +3,7 @@
 //! Versions 0-2.
 //!   1  only transactions that are open for longer (KIP-994)     2  a pattern for the id (KIP-1152)
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The filters. An empty one accepts all ids.

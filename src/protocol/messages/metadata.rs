@@ -14,8 +14,9 @@
 //!  7  the leader epoch
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The topics to describe.

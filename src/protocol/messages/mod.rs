@@ -1,12 +1,13 @@
 //! The request and response tables, one file per API.
 //!
 //! Each file opens with the key, the purpose of the API, and the changes in each version. The API table
-//! ([`api`](crate::protocol::api)) declares the modules. [`message`](mod@crate::protocol::message) describes the format
+//! ([`api`](crate::api)) declares the modules. [`message`](mod@crate::message) describes the format
 //! of the message tables. Structs have Kafka's names. Some names occur in several files (such as `NodeEndpoint`), so use
 //! them through their module.
 
-use crate::protocol::api::{ApiKey, each_api};
-use crate::protocol::message::{AnyMessage, Request};
+use crate::api::ApiKey;
+use crate::each_api;
+use crate::message::{AnyMessage, Request};
 
 /// Code that works for the request type of any API; see [`for_api`]. It is compiled for each of them: prefer
 /// [`AnyMessage`], except in tests.

@@ -10,8 +10,9 @@
 //!  6  the leader epoch of the last record
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The offsets of a group.

@@ -3,7 +3,7 @@
 //! Version 0, the only API here without a flexible version. Topics to which the group currently subscribes are refused
 //! with GROUP_SUBSCRIBED_TO_TOPIC.
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The offsets to delete.

@@ -14,8 +14,9 @@
 //! Up to version 7 the request has the fields of one group. From 8 on it has any number of groups in `groups`. The same
 //! holds for the response.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The groups and partitions to fetch.

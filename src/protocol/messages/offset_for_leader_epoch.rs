@@ -8,7 +8,7 @@
 //!  3  a consumer identifies itself as one
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The epochs to look up.

@@ -14,8 +14,9 @@
 //!
 //! With `acks` 0 there is no response.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Records, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Records, Str, message};
 
 message! {
     /// Batches for any number of partitions.

@@ -3,9 +3,9 @@
 //! Version 0, flexible from the start.
 
 use bytes::Bytes;
+use strandline_common::ids::Uuid;
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, message};
+use crate::{ErrorCode, message};
 
 message! {
     /// Metrics in OpenTelemetry's format.

@@ -5,8 +5,8 @@
 //! `previous`.
 
 use super::quorum_vote::{QuorumEntryId, QuorumTerm, QuorumWay};
-use crate::protocol::primitives::Records;
-use crate::protocol::{ErrorCode, message};
+use crate::primitives::Records;
+use crate::{ErrorCode, message};
 
 message! {
     /// The leader's term, commit position and entries.

@@ -5,7 +5,7 @@
 //! clients.
 
 use super::quorum_vote::QuorumWay;
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The sender and its request.

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::quorum_vote::{QuorumEntryId, QuorumTerm, QuorumWay};
-use crate::protocol::primitives::Records;
-use crate::protocol::{ErrorCode, Str, message};
+use crate::primitives::Records;
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// One chunk.

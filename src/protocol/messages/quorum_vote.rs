@@ -5,9 +5,10 @@
 //!
 //! A request for no candidate is a pre-vote. It has term 0, so it changes nothing on a controller of any release.
 
-use crate::common::ids::Uuid;
-use crate::protocol::Str;
-use crate::protocol::{ErrorCode, message};
+use strandline_common::ids::Uuid;
+
+use crate::Str;
+use crate::{ErrorCode, message};
 
 message! {
     /// A candidate's request.

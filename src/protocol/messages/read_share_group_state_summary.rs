@@ -7,8 +7,9 @@
 //!  1  the number of finished records (KIP-1226)
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The states to read, for one group.

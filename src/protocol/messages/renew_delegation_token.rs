@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{ErrorCode, message};
+use crate::{ErrorCode, message};
 
 message! {
     /// The token to renew.

@@ -7,7 +7,7 @@
 //!  1  they are sent in SaslAuthenticate requests
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The mechanism that the client has chosen.

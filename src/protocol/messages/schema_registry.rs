@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{Str, message};
+use crate::{Str, message};
 
 message! {
     /// An HTTP request whose client was authorized.

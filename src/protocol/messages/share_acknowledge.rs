@@ -7,8 +7,9 @@
 //! ```
 //! Tags from 10000 on are Strandline's own. Other brokers skip them.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The acknowledgements.

@@ -7,8 +7,9 @@
 //!  2  a strict limit of records (KIP-1206), renewal of locks (KIP-1222)
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Records, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Records, Str, message};
 
 message! {
     /// The partitions to read, and the acknowledgements of earlier records.

@@ -2,8 +2,9 @@
 //!
 //! Version 1.
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The changes since the last heartbeat. Unchanged fields are null.

@@ -7,7 +7,7 @@
 //!  1  a lag of 64 bits, whether the coordinator wants a description of the topology (KIP-1331)
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The changes since the last heartbeat. Unchanged fields are null.

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// A member that waits for its assignment.

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::protocol::api::ApiKey;
-use crate::protocol::message::{Message, Request};
-use crate::protocol::primitives::{Encoder, Seed};
-
 use super::*;
+use crate::api::ApiKey;
+use crate::message::{Message, Request};
+use crate::primitives::{Encoder, Seed};
 
 /// A check of any message.
 trait Check {

@@ -8,8 +8,9 @@
 //!  3  flexible; the member (KIP-447)        6  topic ids in place of names (KIP-1319)
 //! ```
 
-use crate::common::ids::Uuid;
-use crate::protocol::{ErrorCode, Str, message};
+use strandline_common::ids::Uuid;
+
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The offsets of a group.

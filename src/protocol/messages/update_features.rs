@@ -6,7 +6,7 @@
 //!  1  safe and unsafe downgrades; validate only        2  no result for each feature
 //! ```
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The features and their new levels. Either all of them change, or none.

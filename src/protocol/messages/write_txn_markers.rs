@@ -4,7 +4,7 @@
 //! Versions 1-2.
 //!   2  the version of the protocol that the epochs follow (KIP-1228)
 
-use crate::protocol::{ErrorCode, Str, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// The markers to write.

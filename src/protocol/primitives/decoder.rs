@@ -1,8 +1,7 @@
 //! Reads a frame. The position only moves forward, and never past the end.
 
 use bytes::Bytes;
-
-use crate::common::ids::Uuid;
+use strandline_common::ids::Uuid;
 
 use super::{Place, Str, Version, Versions};
 

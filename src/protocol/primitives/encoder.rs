@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
-
-use crate::common::ids::Uuid;
+use strandline_common::ids::Uuid;
 
 use super::{Place, Version, Versions, Wire};
 
@@ -81,14 +80,14 @@ impl Encoder {
 
     /// Begins a frame for a connection, with four bytes reserved for its size. Complete it with
     /// [`Encoder::finish_frame`].
-    pub(in crate::protocol) fn begin_frame(capacity: usize) -> Encoder {
+    pub(crate) fn begin_frame(capacity: usize) -> Encoder {
         let mut head = Vec::with_capacity(capacity);
         head.extend_from_slice(&[0; 4]);
         Encoder { head, ..Encoder::default() }
     }
 
     /// Completes a frame that began with [`Encoder::begin_frame`]: fills in the number of bytes after the size field.
-    pub(in crate::protocol) fn finish_frame(mut self) -> Result<Frame, EncodeError> {
+    pub(crate) fn finish_frame(mut self) -> Result<Frame, EncodeError> {
         let len = self.len() - 4;
         let Ok(size) = i32::try_from(len) else { return Err(self.error(EncodeProblem::TooLong(len))) };
         let start = if self.first.is_empty() { &mut self.head } else { &mut self.first };

@@ -4,11 +4,10 @@ use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
-
-use crate::common::ids::Uuid;
-use crate::protocol::fields::Value;
+use strandline_common::ids::Uuid;
 
 use super::{DecodeError, Decoder, EncodeError, Encoder, Entropy, Nullable, Str, Version, Wire};
+use crate::fields::Value;
 
 macro_rules! fixed {
     ($($type:ty, $method:ident, $len:literal, |$value:pat_param| $shown:expr, |$random:ident| $sample:expr;)+) => {$(

@@ -15,7 +15,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Named, Record, TypeId};
-use crate::registry::difference::{Difference, Roles};
+use crate::difference::{Difference, Roles};
 
 /// How many pairs of types are compared: unions of unions could have any number of them.
 const MOST_PAIRS: usize = 300_000;

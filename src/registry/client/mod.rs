@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use strandline_common::clock::SharedClock;
+use strandline_common::transport::SharedTransport;
 
 use super::definition::{Definition, Parsed, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
 use super::percent;
 use super::subject::{DEFAULT_CONTEXT, Subject};
-use crate::common::clock::SharedClock;
-use crate::common::transport::SharedTransport;
 use settings::Settings;
 
 /// How many schemas one schema may refer to, with their own references.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::common::clock::SharedClock;
-use crate::common::transport::SharedTransport;
-use crate::security::Secret;
-use crate::security::http::{Content, Proxy, Url, exchange_through, form_encoded};
-use crate::security::tls::TlsClient;
-use crate::security::token::{Fetching, TokenError, TokenSource, token_of};
+use strandline_common::clock::SharedClock;
+use strandline_common::transport::SharedTransport;
+use strandline_security::Secret;
+use strandline_security::http::{Content, Proxy, Url, exchange_through, form_encoded};
+use strandline_security::tls::TlsClient;
+use strandline_security::token::{Fetching, TokenError, TokenSource, token_of};
 
 /// The token endpoint, which is reached through the registry's proxy.
 #[derive(Debug)]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use hyper::HeaderMap;
 use serde_json::Value;
+use strandline_security::http::{self, Content, Response, Url};
 
 use super::{RegistryClient, RegistryError, Result};
-use crate::security::http::{self, Content, Response, Url};
 
 /// The largest response.
 const LARGEST: usize = 64 << 20;

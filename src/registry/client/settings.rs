@@ -25,16 +25,16 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use strandline_config::adopt::is_for_registry;
+use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::{Scope, Values};
+use strandline_security::http::{Proxy, Url};
+use strandline_security::tls::{TlsClient, TlsSettings};
+use strandline_security::token::Tokens;
+use strandline_security::{Secret, SetupError};
 
 use super::oauth::Issuer;
-use crate::config::adopt::is_for_registry;
-use crate::config::security::{self as key, SecurityKeys};
-use crate::config::{Scope, Values};
-use crate::registry::percent;
-use crate::security::http::{Proxy, Url};
-use crate::security::tls::{TlsClient, TlsSettings};
-use crate::security::token::Tokens;
-use crate::security::{Secret, SetupError};
+use crate::percent;
 
 /// What the keys of a registry begin with in the configuration of a Kafka client.
 const PREFIX: &str = "schema.registry.";

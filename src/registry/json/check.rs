@@ -58,7 +58,7 @@ const KEYWORDS: &[(&str, Must)] = &[
 
 impl JsonSchema {
     /// Checks the schema itself; referenced ones were checked when they were registered.
-    pub(in crate::registry) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         self.node(self.root(), "#", 0)
     }
 

@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use super::limits::tightened;
 use super::parts::{Part, Plain, merged, parts};
 use super::{JsonSchema, Node};
-use crate::registry::difference::{Difference, Roles};
+use crate::difference::{Difference, Roles};
 
 /// How many pairs of parts are compared: choices in choices could have any number of them.
 const MOST_PAIRS: usize = 200_000;

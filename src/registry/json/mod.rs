@@ -116,5 +116,5 @@ fn anchored<'a>(value: &'a Value, anchor: &str, depth: usize) -> Option<&'a Valu
 
 /// Decodes the percent signs of a URL's fragment.
 fn decoded(text: &str) -> String {
-    crate::registry::percent::decode(text).unwrap_or_else(|| text.to_owned())
+    crate::percent::decode(text).unwrap_or_else(|| text.to_owned())
 }

@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::file::{Field, FieldType, Label, Message, Scalar};
 use super::names::{Found, ProtoSchema, full};
-use crate::registry::difference::{Difference, Roles};
+use crate::difference::{Difference, Roles};
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: Roles<'_>) -> Vec<Difference> {

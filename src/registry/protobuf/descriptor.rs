@@ -272,7 +272,7 @@ pub fn json_name(field: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::protobuf::ProtoFile;
+    use crate::protobuf::ProtoFile;
 
     /// Returns a file after it was a descriptor.
     fn round(text: &str) -> String {

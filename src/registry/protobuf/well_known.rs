@@ -177,7 +177,7 @@ const TYPE: &str = "google.type";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::protobuf::ProtoSchema;
+    use crate::protobuf::ProtoSchema;
 
     #[test]
     fn every_file_compiles_with_its_imports() {

@@ -2,10 +2,11 @@
 
 use std::io::ErrorKind;
 
+use strandline_log::checkpoint;
+use strandline_log::fs::memory::Fault;
+
 use super::*;
-use crate::log::checkpoint;
-use crate::log::fs::memory::Fault;
-use crate::replica::{FollowError, LeaderData, ThrottleRates};
+use crate::{FollowError, LeaderData, ThrottleRates};
 
 #[tokio::test]
 async fn an_append_is_replicated_when_all_followers_have_it() {
@@ -86,7 +87,7 @@ async fn acks_all_is_refused_below_min_isr() {
     }
     trio.update(1);
     let refused = trio.leader().append_for_all(batch("a"), NOW).unwrap_err();
-    assert!(matches!(refused, crate::replica::WriteError::NotEnoughReplicas { in_sync: 1, needed: 2 }));
+    assert!(matches!(refused, crate::WriteError::NotEnoughReplicas { in_sync: 1, needed: 2 }));
     // Without acks=all the append succeeds. It is committed once enough replicas have it.
     trio.leader().append(batch("b"), NOW).unwrap();
     assert_eq!(trio.leader().high_watermark(), 0);
@@ -353,7 +354,7 @@ fn data(records: Bytes) -> LeaderData {
 
 /// Returns a batch with the leader's offset and epoch.
 fn stamped(batch: Bytes, offset: Offset, leader_epoch: i32) -> Bytes {
-    let prefix = crate::record::Batch::parse(&batch).unwrap().stamped_prefix(offset, leader_epoch);
+    let prefix = strandline_record::Batch::parse(&batch).unwrap().stamped_prefix(offset, leader_epoch);
     [&prefix[..], &batch[prefix.len()..]].concat().into()
 }
 

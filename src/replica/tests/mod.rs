@@ -11,6 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
+use strandline_common::shutdown::Shutdown;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::{Handles, LogConfig, LogDir};
+use strandline_protocol::messages::fetch::{
+    EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
+};
+use strandline_protocol::messages::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
+use strandline_protocol::{ErrorCode, Records};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use super::fetcher::{Asking, FetcherRules, LeaderLink, Leaders, LinkError};
 use super::session::FetchLimits;
@@ -18,19 +31,6 @@ use super::{
     FetchFrom, IsrRequest, IsrState, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, Replication, Throttled,
     Waiter,
 };
-use crate::common::clock::{Clock, ManualClock};
-use crate::common::ids::{NodeId, Offset, TopicPartition, Uuid};
-use crate::common::shutdown::Shutdown;
-use crate::log::fs::memory::MemoryFs;
-use crate::log::{Handles, LogConfig, LogDir};
-use crate::protocol::messages::fetch::{
-    EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
-};
-use crate::protocol::messages::list_offsets::{
-    ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
-};
-use crate::protocol::{ErrorCode, Records};
-use crate::record::{BatchBuilder, BatchOptions, batches};
 
 const NOW: i64 = 1_700_000_000_000;
 const TOPIC: &str = "flights";

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use strandline_common::ids::{Offset, Uuid};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::FetchRequest;
+
 use super::super::following::Position;
 use super::super::session::{FetchLimits, FetchPlan, Key};
-use crate::common::ids::{Offset, Uuid};
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::fetch::FetchRequest;
 
 const A: Key = (Uuid([1; 16]), 0);
 const B: Key = (Uuid([1; 16]), 1);

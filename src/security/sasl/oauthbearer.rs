@@ -7,7 +7,7 @@
 //! single byte 1. Only then the login fails.
 
 use super::SaslError;
-use crate::security::Secret;
+use crate::Secret;
 
 /// The separator, which is also the client's answer to a refusal.
 const SEPARATOR: &str = "\u{1}";

@@ -1,7 +1,7 @@
 //! PLAIN (RFC 4616): one message, `authorization id NUL user NUL password`.
 
 use super::SaslError;
-use crate::security::Secret;
+use crate::Secret;
 
 /// Returns the client's message.
 pub fn first(user: &str, password: &Secret) -> Vec<u8> {

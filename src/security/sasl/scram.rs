@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::{digest, hmac, pbkdf2};
 
 use super::SaslError;
-use crate::security::Secret;
+use crate::Secret;
 
 /// The fewest iterations that Kafka allows.
 pub const LEAST_ITERATIONS: u32 = 4096;

@@ -5,11 +5,11 @@
 use std::num::NonZeroU32;
 
 use ring::hmac;
+use strandline_common::ids::Timestamp;
 
 use super::{Mechanism, oauthbearer, plain, scram};
-use crate::common::ids::Timestamp;
-use crate::security::Secret;
-use crate::security::delegation::Delegated;
+use crate::Secret;
+use crate::delegation::Delegated;
 
 /// The users that a listener knows.
 pub trait Accounts {
@@ -208,7 +208,7 @@ pub struct Passwords(Vec<(String, Secret)>);
 
 impl Passwords {
     /// Reads the users from a login module.
-    pub fn of(module: &crate::security::jaas::LoginModule) -> Passwords {
+    pub fn of(module: &crate::jaas::LoginModule) -> Passwords {
         Passwords(module.options("user_").map(|(user, password)| (user.to_owned(), password.clone())).collect())
     }
 
@@ -230,7 +230,7 @@ impl Passwords {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::sasl::{self, SaslError};
+    use crate::sasl::{self, SaslError};
 
     /// Knows the user `app` with the password `secret`, its token `good`, and its delegation token `id`, which has the
     /// password `secret` until 9.
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn an_empty_password_is_no_password_of_an_unknown_user() {
-        let module = crate::security::jaas::parse("P required user_app=\"secret\";").unwrap();
+        let module = crate::jaas::parse("P required user_app=\"secret\";").unwrap();
         let users = Passwords::of(&module);
         assert!(users.is("app", "secret") && !users.is("app", "") && !users.is("other", ""));
     }

@@ -3,10 +3,10 @@
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, RecordBatch};
+use strandline_common::ids::{Offset, Timestamp};
 
 use super::{DiffOptions, Difference};
-use crate::common::ids::{Offset, Timestamp};
-use crate::snapshot::json;
+use crate::json;
 
 /// The places of the columns in the default shape of a scan.
 const PARTITION: usize = 0;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
+use strandline_arrow::scan::ScanReader;
+use strandline_arrow::source::PartitionRange;
+use strandline_arrow::{Binary, FetchSource, Scan, ScanOptions, Shape};
+use strandline_client::admin::Admin;
+use strandline_common::ids::Offset;
 
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
-use crate::arrow::scan::ScanReader;
-use crate::arrow::source::PartitionRange;
-use crate::arrow::{Binary, FetchSource, Scan, ScanOptions, Shape};
-use crate::client::admin::Admin;
-use crate::common::ids::Offset;
 
 /// Adds the records that differ to `found`, up to the limit. `shared` are the offsets whose records both
 /// clusters have in the same files.

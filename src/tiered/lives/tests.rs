@@ -1,10 +1,11 @@
 //! Lives that share objects.
 
+use strandline_common::ids::Uuid;
+use strandline_store::{Options, Store};
+
 use super::*;
-use crate::common::ids::Uuid;
-use crate::store::{Options, Store};
-use crate::tiered::RemoteSegment;
-use crate::tiered::topics::{StoredTopics, TopicsError};
+use crate::RemoteSegment;
+use crate::topics::{StoredTopics, TopicsError};
 
 struct World {
     dir: tempfile::TempDir,

@@ -4,25 +4,26 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_config::Values;
+use strandline_coordinator::groups::offsets::CommittedOffset;
+use strandline_coordinator::groups::share::records::{ShareRecord, StateTopics};
+use strandline_coordinator::records::Record;
+use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::records::{self as share, Snapshot, StateRecord, Update};
+use strandline_coordinator::share::shard::ShareShard;
+use strandline_coordinator::{Coordinator, GroupShard, partition_for};
+use strandline_log::StorageError;
+use strandline_log::checkpoint::Offsets;
+use strandline_log::fs::SharedFs;
+use strandline_metadata::image::ImageError;
+use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord, ResourceType};
+use strandline_protocol::Str;
+
 use super::super::loading::{LoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
 use super::{SettleError, Settling, Unsettled};
-use crate::common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use crate::config::Values;
-use crate::coordinator::groups::offsets::CommittedOffset;
-use crate::coordinator::groups::share::records::{ShareRecord, StateTopics};
-use crate::coordinator::records::Record;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::records::{self as share, Snapshot, StateRecord, Update};
-use crate::coordinator::share::shard::ShareShard;
-use crate::coordinator::{Coordinator, GroupShard, partition_for};
-use crate::log::StorageError;
-use crate::log::checkpoint::Offsets;
-use crate::log::fs::SharedFs;
-use crate::metadata::image::ImageError;
-use crate::metadata::records::{PartitionRecord, TopicRecord};
-use crate::metadata::{Image, MetadataRecord, ResourceType};
-use crate::protocol::Str;
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;

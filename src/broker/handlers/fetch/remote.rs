@@ -5,11 +5,11 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use strandline_protocol::{ErrorCode, Records};
 
 use super::{Fetch, aborted, refuse};
-use crate::broker::fetching::long_poll;
-use crate::broker::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
-use crate::protocol::{ErrorCode, Records};
+use crate::fetching::long_poll;
+use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
 /// The result for the partition with this index in the fetch.
 type Found = (usize, Result<RemoteRecords, ErrorCode>);

@@ -13,13 +13,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_protocol::refusal::{self, NamedTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_response, decode_request_header};
 
 use super::super::parts::{frame_of, merged, without_size};
 use super::super::{decode_any, encode_reply, handle, route};
 use super::{is_of_a_replica, refuse_decoded};
-use crate::broker::{Broker, Connection, Reply, ReplyFuture};
-use crate::protocol::refusal::{self, NamedTopic};
-use crate::protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_response, decode_request_header};
+use crate::{Broker, Connection, Reply, ReplyFuture};
 
 /// The APIs whose responses are altered.
 const ALTERED: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetch];

@@ -13,9 +13,9 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strandline_log::fs::{Map, OpenMode, SharedFs};
 
 use super::CHUNK;
-use crate::log::fs::{Map, OpenMode, SharedFs};
 
 /// The names of the files begin with this.
 const PREFIX: &str = "object-store-cache.";
@@ -110,8 +110,9 @@ impl ChunkFiles {
 
 #[cfg(test)]
 mod tests {
+    use strandline_log::fs::RealFs;
+
     use super::*;
-    use crate::log::fs::RealFs;
 
     #[test]
     fn a_file_is_overwritten_only_after_its_last_reader_and_none_remains() {

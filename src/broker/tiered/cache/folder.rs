@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_tiered::{RemoteSegment, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{CHUNK, Inner, SegmentCache};
-use crate::tiered::{RemoteSegment, StoreError};
 
 /// How many bytes are in memory at most.
 const MOST: usize = 64 << 20;

@@ -6,8 +6,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-
-use crate::common::ids::Offset;
+use strandline_common::ids::Offset;
 
 /// How many positions are kept.
 const KEPT: usize = 256;

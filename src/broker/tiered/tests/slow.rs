@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use strandline_common::clock::SystemClock;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_record::batches;
+use strandline_store::faulty::Fate;
 use tokio::sync::mpsc;
 
 use super::{IMPATIENT, NOW, World};
-use crate::broker::tiered::WAIT_WITH_OTHERS;
-use crate::common::clock::SystemClock;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use crate::record::batches;
-use crate::store::faulty::Fate;
+use crate::tiered::WAIT_WITH_OTHERS;
 
 /// Returns the result of work; `None` if it takes longer than the limit.
 async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {

@@ -21,23 +21,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::client::consumer::RebalanceEvent;
-use crate::client::consumer::assignor::{Assignor, Member};
-use crate::client::consumer::protocol::{read_assignment, write_subscription};
-use crate::client::metadata::ClusterView;
-use crate::client::offsets::{self, Committer};
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::messages::heartbeat::HeartbeatRequest;
-use crate::protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use crate::protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
-use crate::protocol::{ErrorCode, Str};
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::messages::heartbeat::HeartbeatRequest;
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::plan::{Assigned, Plan};
 use super::{
     Answer, Common, LEAVE_ATTEMPTS, Leave, Membership, Polls, Removal, Request, Settings, Step, Verdict, earliest,
     is_unauthorized,
 };
+use crate::consumer::RebalanceEvent;
+use crate::consumer::assignor::{Assignor, Member};
+use crate::consumer::protocol::{read_assignment, write_subscription};
+use crate::metadata::ClusterView;
+use crate::offsets::{self, Committer};
+use crate::{ClientError, Result};
 
 /// `protocol_type` of consumers.
 const PROTOCOL_TYPE: &str = "consumer";
@@ -78,7 +78,7 @@ struct Farewell {
 
 /// A member of a classic group; see the module.
 #[derive(Debug)]
-pub(crate) struct ClassicMember {
+pub struct ClassicMember {
     common: Common,
     /// The id for the next JoinGroup; empty if the coordinator chooses one.
     member_id: String,
@@ -112,7 +112,7 @@ pub(crate) struct ClassicMember {
 
 impl ClassicMember {
     /// Creates a member that joins with the first poll.
-    pub(crate) fn new(settings: Settings) -> ClassicMember {
+    pub fn new(settings: Settings) -> ClassicMember {
         ClassicMember {
             common: Common::new(settings),
             member_id: String::new(),

@@ -23,20 +23,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::client::consumer::RebalanceEvent;
-use crate::client::metadata::ClusterView;
-use crate::client::offsets::{self, Committer};
-use crate::client::{ClientError, Result};
-use crate::common::ids::{TopicPartition, Uuid};
-use crate::protocol::messages::consumer_group_heartbeat::{
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use crate::protocol::{ErrorCode, Str};
+use strandline_protocol::{ErrorCode, Str};
 
 use super::{
     Answer, Common, LEAVE_ATTEMPTS, Membership, Polls, Removal, Request, Settings, Step, Verdict, earliest,
     is_unauthorized,
 };
+use crate::consumer::RebalanceEvent;
+use crate::metadata::ClusterView;
+use crate::offsets::{self, Committer};
+use crate::{ClientError, Result};
 
 /// The epoch with which a member joins.
 const JOINS: i32 = 0;
@@ -88,7 +88,7 @@ struct Reported {
 
 /// A member of a consumer group; see the module.
 #[derive(Debug)]
-pub(crate) struct ConsumerMember {
+pub struct ConsumerMember {
     common: Common,
     member_id: String,
     phase: Phase,
@@ -117,7 +117,7 @@ pub(crate) struct ConsumerMember {
 
 impl ConsumerMember {
     /// Creates a member that joins with the first poll. Its id must be unique.
-    pub(crate) fn new(settings: Settings, member_id: String) -> ConsumerMember {
+    pub fn new(settings: Settings, member_id: String) -> ConsumerMember {
         ConsumerMember {
             common: Common::new(settings),
             member_id,

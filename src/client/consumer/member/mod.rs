@@ -25,30 +25,30 @@
 //! Time is an argument, on any monotonic clock. A request has a ticket, with which its answer is passed back. Answers to
 //! requests that no longer matter are ignored.
 
-pub(crate) mod classic;
-pub(crate) mod consumer;
+pub mod classic;
+pub mod consumer;
 pub(crate) mod plan;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use crate::client::config::{Backoff, ConsumerConfig};
-use crate::client::metadata::ClusterView;
-use crate::client::offsets::{self, Committer};
-use crate::client::{ClientError, Result};
-use crate::common::ids::TopicPartition;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat::{
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
-use crate::protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use crate::protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
-use crate::protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
-use crate::protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
+use strandline_protocol::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
+use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use super::RebalanceEvent;
 use super::assignor::Assignor;
+use crate::config::{Backoff, ConsumerConfig};
+use crate::metadata::ClusterView;
+use crate::offsets::{self, Committer};
+use crate::{ClientError, Result};
 use plan::{Assigned, Plan};
 
 /// How often a request to leave the group is sent, if the coordinator moves or cannot be reached.
@@ -57,7 +57,7 @@ const LEAVE_ATTEMPTS: u32 = 4;
 const LEAVE_MANY: i16 = 3;
 
 /// The membership of a consumer in its group; see the module.
-pub(crate) trait Membership: fmt::Debug + Send {
+pub trait Membership: fmt::Debug + Send {
     /// Handles a poll of the caller. `topics` are those that it subscribes to, or `None` if they are not known yet. From
     /// here on, the caller no longer reads the partitions that an earlier poll returned as revoked or lost.
     fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> Step;
@@ -103,29 +103,29 @@ pub(crate) trait Membership: fmt::Debug + Send {
 
 /// The result of an event.
 #[derive(Debug, Default)]
-pub(crate) struct Step {
+pub struct Step {
     /// The requests to send, each on its own.
-    pub(crate) requests: Vec<Outgoing>,
+    pub requests: Vec<Outgoing>,
     /// When to call [`Membership::wake`], at the latest.
-    pub(crate) wake_at: Option<Duration>,
+    pub wake_at: Option<Duration>,
     /// Changes of the assignment. Only a poll returns them.
-    pub(crate) events: Vec<RebalanceEvent>,
+    pub events: Vec<RebalanceEvent>,
     /// An error for the caller. Only a poll returns it.
-    pub(crate) error: Option<ClientError>,
+    pub error: Option<ClientError>,
     /// Whether the view lacks a topic whose partitions were assigned.
     pub(crate) wants_metadata: bool,
 }
 
 /// A request with its ticket.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
-    pub(crate) ticket: u64,
-    pub(crate) request: Request,
+pub struct Outgoing {
+    pub ticket: u64,
+    pub request: Request,
 }
 
 /// A request of a member. All but [`Request::Assign`] are for the coordinator of its group.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub enum Request {
     /// The coordinator may hold it back until all members have joined.
     Join(JoinGroupRequest),
     /// Look up the numbers of partitions in the metadata, and call [`Plan::assign`].
@@ -139,7 +139,7 @@ pub(crate) enum Request {
 
 /// The answer to a request of the same name.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub enum Answer {
     Join(JoinGroupResponse),
     Assigned(Assigned),
     Sync(SyncGroupResponse),
@@ -150,7 +150,7 @@ pub(crate) enum Answer {
 
 impl Answer {
     /// Returns the error code.
-    pub(crate) fn code(&self) -> ErrorCode {
+    pub fn code(&self) -> ErrorCode {
         match self {
             Answer::Join(response) => response.error_code,
             Answer::Assigned(_) => ErrorCode::NONE,
@@ -164,7 +164,7 @@ impl Answer {
 
 /// A request to leave a classic group, whose form depends on its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Leave {
+pub struct Leave {
     pub(crate) group: String,
     pub(crate) member_id: String,
     pub(crate) reason: &'static str,
@@ -172,7 +172,7 @@ pub(crate) struct Leave {
 
 impl Leave {
     /// Returns the request in a version of the API.
-    pub(crate) fn request(&self, version: i16) -> LeaveGroupRequest {
+    pub fn request(&self, version: i16) -> LeaveGroupRequest {
         let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
         if version < LEAVE_MANY {
             return LeaveGroupRequest { group_id, member_id, ..Default::default() };
@@ -184,7 +184,7 @@ impl Leave {
 
 /// How a caller continues after the coordinator has refused its commit.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// Commit again, with this identity: the member has a newer generation, and kept these partitions.
     Repeat(Committer),
     /// Commit again after a moment, because the group is about to begin a generation.
@@ -195,7 +195,7 @@ pub(crate) enum Verdict {
 
 /// The configuration of a member.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// `group.id`
     pub(crate) group: String,
     /// `group.instance.id`
@@ -207,13 +207,13 @@ pub(crate) struct Settings {
     /// `client.rack`
     pub(crate) rack: String,
     /// `session.timeout.ms`
-    pub(crate) session_timeout: Duration,
+    pub session_timeout: Duration,
     /// `heartbeat.interval.ms`, for the classic protocol.
     pub(crate) heartbeat_interval: Duration,
     /// `max.poll.interval.ms`
-    pub(crate) max_poll_interval: Duration,
+    pub max_poll_interval: Duration,
     /// `retry.backoff.ms` and `retry.backoff.max.ms`
-    pub(crate) retry: Backoff,
+    pub retry: Backoff,
     /// The part of the jitter in all delays between retries, from 0 to 1. It differs between members, so that they do not
     /// retry together.
     pub(crate) jitter: f64,
@@ -224,7 +224,7 @@ impl Settings {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice.
-    pub(crate) fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<Settings> {
+    pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<Settings> {
         Ok(Settings {
             group: group.to_owned(),
             instance_id: config.group_instance_id.clone(),

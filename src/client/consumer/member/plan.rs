@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::client::consumer::assignor::{Assignor, Member};
-use crate::client::consumer::protocol::{read_subscription, write_assignment};
-use crate::client::{ClientError, Result};
-use crate::protocol::messages::join_group::JoinGroupResponse;
-use crate::protocol::messages::sync_group::SyncGroupRequestAssignment;
+use strandline_protocol::messages::join_group::JoinGroupResponse;
+use strandline_protocol::messages::sync_group::SyncGroupRequestAssignment;
+
+use crate::consumer::assignor::{Assignor, Member};
+use crate::consumer::protocol::{read_subscription, write_assignment};
+use crate::{ClientError, Result};
 
 /// The members of a new generation, to which the leader assigns the partitions.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
     assignor: Assignor,
     members: Vec<Member>,
     /// Whether the group keeps its assignment: its leader is a static member that has returned.
@@ -19,7 +20,7 @@ pub(crate) struct Plan {
 
 /// The result of a [`Plan`].
 #[derive(Debug)]
-pub(crate) struct Assigned {
+pub struct Assigned {
     /// The assignment of each member; none if the group keeps its assignment.
     pub(super) assignments: Vec<SyncGroupRequestAssignment>,
     /// The number of partitions of each topic.
@@ -50,7 +51,7 @@ impl Plan {
     }
 
     /// Assigns the partitions. `counts` has the number of partitions of each topic that exists.
-    pub(crate) fn assign(&self, counts: BTreeMap<String, usize>) -> Assigned {
+    pub fn assign(&self, counts: BTreeMap<String, usize>) -> Assigned {
         if self.is_settled {
             return Assigned { assignments: Vec::new(), counts };
         }

@@ -7,10 +7,11 @@ mod consumer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use strandline_common::ids::Uuid;
+use strandline_config::{Scope, Values};
+
 use super::*;
-use crate::client::metadata::{PartitionView, TopicView};
-use crate::common::ids::Uuid;
-use crate::config::{Scope, Values};
+use crate::metadata::{PartitionView, TopicView};
 
 /// A member, and what it has done so far.
 struct Story<M> {

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::*;
-use crate::client::network::Wanted;
-use crate::client::testing::metadata;
-use crate::protocol::messages::metadata::MetadataRequest;
-use crate::protocol::messages::offset_for_leader_epoch::{
+use strandline_connection::testing::metadata;
+use strandline_protocol::messages::metadata::MetadataRequest;
+use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
+
+use super::*;
+use crate::network::Wanted;
 
 #[tokio::test]
 async fn a_partition_without_a_leader_holds_up_no_other() {
@@ -115,8 +116,8 @@ async fn a_poll_waits_for_a_commit_only_until_its_timeout() {
     read(&clock, &mut consumer, 8).await;
     broker.on(|_: OffsetCommitRequest, _| Answer::Silence);
     state.lock().heartbeat.push(ErrorCode::REBALANCE_IN_PROGRESS);
-    let began = crate::common::clock::Clock::monotonic(&*clock);
+    let began = strandline_common::clock::Clock::monotonic(&*clock);
     while_time_passes(&clock, consumer.poll(None, Duration::from_secs(8))).await.unwrap();
-    let took = crate::common::clock::Clock::monotonic(&*clock) - began;
+    let took = strandline_common::clock::Clock::monotonic(&*clock) - began;
     assert!(took < Duration::from_secs(10), "{took:?}");
 }

@@ -1,10 +1,11 @@
 //! Members that leave, commit or are removed while a request of theirs has no answer.
 
-use super::*;
-use crate::common::clock::Clock;
-use crate::protocol::messages::consumer_group_heartbeat::{
+use strandline_common::clock::Clock;
+use strandline_protocol::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
+
+use super::*;
 
 /// Longer than any call of a consumer may take in these tests.
 const LONG: Duration = Duration::from_secs(600);

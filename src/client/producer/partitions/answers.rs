@@ -12,15 +12,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{ClientError, Result};
-use crate::common::ids::Timestamp;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
-use crate::record::BatchOptions;
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
+use strandline_record::BatchOptions;
 
 use super::super::delivery::Outcome;
 use super::partition::Ready;
 use super::{Done, Partitions, Sent};
+use crate::{ClientError, Result};
 
 /// The records that caused an error, each with its own message.
 type Culprits = Arc<[(u32, ClientError)]>;

@@ -30,13 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_common::ids::{NodeId, ProducerEpoch, ProducerId};
+use strandline_record::batch::increment_sequence;
+use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
 
-use crate::client::ClientError;
-use crate::client::producer::accumulator::{PartitionQueue, Waiting};
-use crate::client::producer::delivery::BatchDelivery;
-use crate::common::ids::{NodeId, ProducerEpoch, ProducerId};
-use crate::record::batch::increment_sequence;
-use crate::record::{Batch, BatchBuilder, BatchError, BatchOptions, ProducerState};
+use crate::ClientError;
+use crate::producer::accumulator::{PartitionQueue, Waiting};
+use crate::producer::delivery::BatchDelivery;
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

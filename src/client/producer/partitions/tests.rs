@@ -2,16 +2,17 @@
 
 mod log;
 
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_config::Scope;
+use strandline_connection::testing::{metadata, values};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseTopic};
+use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
+use strandline_record::Batch;
+
 use super::*;
-use crate::client::config::ProducerConfig;
-use crate::client::producer::accumulator::Accumulator;
-use crate::client::producer::{Delivered, Delivery, Record};
-use crate::client::testing::{metadata, values};
-use crate::common::clock::{Clock, ManualClock};
-use crate::config::Scope;
-use crate::protocol::messages::metadata::{MetadataRequest, MetadataResponseTopic};
-use crate::protocol::messages::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
-use crate::record::Batch;
+use crate::config::ProducerConfig;
+use crate::producer::accumulator::Accumulator;
+use crate::producer::{Delivered, Delivery, Record};
 
 /// A producer for the partition `t-0`, whose leader is broker 1.
 struct Bench {

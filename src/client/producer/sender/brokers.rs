@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::client::ClientError;
-use crate::client::config::{Backoff, ProducerConfig};
-use crate::client::network::Network;
-use crate::common::ids::NodeId;
+use strandline_common::ids::NodeId;
+
+use crate::ClientError;
+use crate::config::{Backoff, ProducerConfig};
+use crate::network::Network;
 
 #[derive(Default)]
 struct Broker {

@@ -1,7 +1,7 @@
 //! Many records at once: each is counted for its partition, or reported with its error.
 
 use super::*;
-use crate::client::producer::bulk::{BulkReport, WrittenRecords};
+use crate::producer::bulk::{BulkReport, WrittenRecords};
 
 /// A step that never waits.
 const NOW: Duration = Duration::ZERO;

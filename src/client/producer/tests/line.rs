@@ -1,7 +1,7 @@
 //! Queued records: they keep their order, they do not wait without limit, and they use no more memory than allowed.
 
 use super::*;
-use crate::client::producer::RecordQueue;
+use crate::producer::RecordQueue;
 
 /// The result of each record, in the order of the callbacks.
 type Reports = Arc<Mutex<Vec<(usize, Delivery)>>>;

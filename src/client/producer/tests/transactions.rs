@@ -3,15 +3,16 @@
 
 use std::collections::HashSet;
 
-use super::*;
-use crate::client::testing::all_versions;
-use crate::protocol::messages::add_partitions_to_txn::{
+use strandline_connection::testing::all_versions;
+use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
 };
-use crate::protocol::messages::api_versions::ApiVersionsRequest;
-use crate::protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use crate::protocol::messages::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use strandline_protocol::messages::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+
+use super::*;
 
 const VERSIONS: [(ApiKey, i16); 6] = [
     (ApiKey::Produce, 6),
@@ -68,12 +69,12 @@ fn serve_old(
     });
     let known = state.clone();
     broker.on(move |request: ProduceRequest, _| {
-        let result = |data: &crate::protocol::messages::produce::PartitionProduceData| {
+        let result = |data: &strandline_protocol::messages::produce::PartitionProduceData| {
             let bytes = data.records.clone().unwrap();
             let batch = Batch::parse(&bytes).unwrap();
             let body = batch.body(1 << 20).unwrap();
             let value =
-                |record: crate::record::RecordView<'_>| String::from_utf8(record.value.unwrap().to_vec()).unwrap();
+                |record: strandline_record::RecordView<'_>| String::from_utf8(record.value.unwrap().to_vec()).unwrap();
             let values = body.iter().map(|record| (data.index, value(record.unwrap())));
             known.lock().written.extend(values);
             PartitionProduceResponse { index: data.index, base_offset: 0, ..Default::default() }

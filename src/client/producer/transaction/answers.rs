@@ -11,13 +11,13 @@
 
 use std::time::Duration;
 
-use crate::client::config::Backoff;
-use crate::client::offsets;
-use crate::client::{ClientError, Result};
-use crate::protocol::ErrorCode;
+use strandline_protocol::ErrorCode;
 
 use super::requests::raises_epoch;
 use super::{Identity, Phase, Response, SOON, Step, Transaction};
+use crate::config::Backoff;
+use crate::offsets;
+use crate::{ClientError, Result};
 
 /// The errors after an old epoch, and after the coordinator has ended the transaction.
 const OLD_EPOCH: [ErrorCode; 3] =

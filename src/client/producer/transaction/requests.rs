@@ -13,21 +13,21 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::client::offsets::{CommittedOffset, Committer};
-use crate::common::ids::TopicPartition;
-use crate::protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use crate::protocol::messages::add_partitions_to_txn::{
+use strandline_common::ids::TopicPartition;
+use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
 };
-use crate::protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use crate::protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use crate::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::protocol::messages::txn_offset_commit::{
+use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
 };
-use crate::protocol::{ApiKey, ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::Identity;
+use crate::offsets::{CommittedOffset, Committer};
 
 /// The feature that sets the protocol.
 const FEATURE: &str = "transaction.version";
@@ -43,7 +43,7 @@ const NAMES_MEMBER: i16 = 3;
 
 /// A request of a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Request {
+pub enum Request {
     Features(ApiVersionsRequest),
     Init(InitProducerIdRequest),
     AddPartitions(AddPartitionsToTxnRequest),
@@ -54,7 +54,7 @@ pub(crate) enum Request {
 
 /// The answer to a request of the same name.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Response {
+pub enum Response {
     Features(ApiVersionsResponse),
     Init(InitProducerIdResponse),
     AddPartitions(AddPartitionsToTxnResponse),
@@ -65,14 +65,14 @@ pub(crate) enum Response {
 
 /// A request, and the highest version in which it can be sent.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Call {
-    pub(crate) request: Request,
-    pub(crate) most: i16,
+pub struct Call {
+    pub request: Request,
+    pub most: i16,
 }
 
 impl Request {
     /// Returns its API.
-    pub(crate) fn key(&self) -> ApiKey {
+    pub fn key(&self) -> ApiKey {
         match self {
             Request::Features(_) => ApiKey::ApiVersions,
             Request::Init(_) => ApiKey::InitProducerId,
@@ -84,7 +84,7 @@ impl Request {
     }
 
     /// Leaves out the fields that a version lacks.
-    pub(crate) fn fit(&mut self, version: i16) {
+    pub fn fit(&mut self, version: i16) {
         match self {
             Request::Init(init) if version < NAMES_PRODUCER => (init.producer_id, init.producer_epoch) = (-1, -1),
             Request::CommitOffsets(commit) if version < NAMES_MEMBER => {
@@ -98,7 +98,7 @@ impl Request {
 
 impl Response {
     /// Returns its error; for several partitions the first one that says why.
-    pub(crate) fn error(&self) -> ErrorCode {
+    pub fn error(&self) -> ErrorCode {
         let is_reason = |code: &ErrorCode| !matches!(*code, ErrorCode::NONE | ErrorCode::OPERATION_NOT_ATTEMPTED);
         let code = match self {
             Response::Features(response) => return response.error_code,
@@ -120,7 +120,7 @@ impl Response {
 }
 
 /// The offsets of a group.
-pub(crate) type Offsets = HashMap<TopicPartition, CommittedOffset>;
+pub type Offsets = HashMap<TopicPartition, CommittedOffset>;
 
 /// Creates the calls of one producer.
 #[derive(Debug, Clone, Copy)]

@@ -1,19 +1,20 @@
 //! Transactions step by step, with both protocols.
 
-use super::*;
-use crate::client::testing::values;
-use crate::config::Scope;
-use crate::protocol::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
-use crate::protocol::messages::add_partitions_to_txn::{
+use strandline_config::Scope;
+use strandline_connection::testing::values;
+use strandline_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
+use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResponse, AddPartitionsToTxnTopicResult,
 };
-use crate::protocol::messages::api_versions::{ApiVersionsResponse, FinalizedFeatureKey};
-use crate::protocol::messages::end_txn::EndTxnResponse;
-use crate::protocol::messages::init_producer_id::InitProducerIdResponse;
-use crate::protocol::messages::txn_offset_commit::{
+use strandline_protocol::messages::api_versions::{ApiVersionsResponse, FinalizedFeatureKey};
+use strandline_protocol::messages::end_txn::EndTxnResponse;
+use strandline_protocol::messages::init_producer_id::InitProducerIdResponse;
+use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use crate::protocol::{ApiKey, ErrorCode, encode_request};
+use strandline_protocol::{ApiKey, ErrorCode, encode_request};
+
+use super::*;
 
 /// A program with a transactional producer, whose id is 42.
 struct Program {
@@ -352,7 +353,7 @@ fn the_next_transaction_aborts_a_commit_without_an_answer() {
 fn a_commit_includes_all_offsets_or_fails() {
     for level in [0, 2] {
         let mut program = Program::new(level);
-        let offsets = Offsets::from([(partition(0), crate::client::offsets::CommittedOffset::new(7))]);
+        let offsets = Offsets::from([(partition(0), crate::offsets::CommittedOffset::new(7))]);
         program.begin();
         program.transaction.send_offsets(&Committer::anyone("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
@@ -381,10 +382,7 @@ fn older_brokers_can_read_all_requests() {
         let mut program = Program::new(0);
         let committer =
             Committer { group: "g".into(), generation: 3, member_id: "m".into(), instance_id: Some("i".into()) };
-        let offset = crate::client::offsets::CommittedOffset {
-            leader_epoch: 5,
-            ..crate::client::offsets::CommittedOffset::new(7)
-        };
+        let offset = crate::offsets::CommittedOffset { leader_epoch: 5, ..crate::offsets::CommittedOffset::new(7) };
         let mut seen = 0;
         for _ in 0..2 {
             program.transaction.begin(program.now);

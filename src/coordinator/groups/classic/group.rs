@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::{Buf, Bytes};
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
 
 use super::member::{Member, Protocol};
-use crate::common::ids::Timestamp;
-use crate::coordinator::records::{GroupSnapshot, MemberSnapshot};
-use crate::protocol::ErrorCode;
+use crate::records::{GroupSnapshot, MemberSnapshot};
 
 /// The protocol type of consumers, whose subscriptions the coordinator can read.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -83,7 +83,7 @@ pub struct ClassicGroup {
 
 impl ClassicGroup {
     /// Creates a group without members, for the first JoinGroup or for a commit to a group that does not exist.
-    pub(in crate::coordinator) fn new(group_id: &str, now: Timestamp) -> ClassicGroup {
+    pub(crate) fn new(group_id: &str, now: Timestamp) -> ClassicGroup {
         ClassicGroup {
             group_id: group_id.to_owned(),
             state: GroupState::Empty,
@@ -103,7 +103,7 @@ impl ClassicGroup {
     }
 
     /// Restores a group from its record.
-    pub(in crate::coordinator) fn from_snapshot(group_id: &str, snapshot: &GroupSnapshot) -> ClassicGroup {
+    pub(crate) fn from_snapshot(group_id: &str, snapshot: &GroupSnapshot) -> ClassicGroup {
         let mut group = ClassicGroup::new(group_id, 0);
         group.state = if snapshot.members.is_empty() { GroupState::Empty } else { GroupState::Stable };
         group.state_since = (snapshot.state_since != -1).then_some(snapshot.state_since);
@@ -137,7 +137,7 @@ impl ClassicGroup {
 
     /// Returns the group for a record. Where `assignments` contains a member, it replaces that member's current
     /// assignment.
-    pub(in crate::coordinator) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> GroupSnapshot {
+    pub(crate) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> GroupSnapshot {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
         let member = |member: &Member| MemberSnapshot {
             member_id: member.member_id.clone(),
@@ -163,7 +163,7 @@ impl ClassicGroup {
     }
 
     /// Returns the record content of a newly created group.
-    pub(in crate::coordinator) fn empty_snapshot(&self) -> GroupSnapshot {
+    pub(crate) fn empty_snapshot(&self) -> GroupSnapshot {
         GroupSnapshot { state_since: self.state_since.unwrap_or(-1), ..GroupSnapshot::default() }
     }
 
@@ -294,11 +294,7 @@ impl ClassicGroup {
     }
 
     /// Returns an error if the member id is unknown, or if another member has taken over its `group.instance.id`.
-    pub(in crate::coordinator) fn check_member(
-        &self,
-        member_id: &str,
-        group_instance_id: Option<&str>,
-    ) -> Result<(), ErrorCode> {
+    pub(crate) fn check_member(&self, member_id: &str, group_instance_id: Option<&str>) -> Result<(), ErrorCode> {
         if let Some(instance) = group_instance_id {
             match self.static_members.get(instance) {
                 None => return Err(ErrorCode::UNKNOWN_MEMBER_ID),

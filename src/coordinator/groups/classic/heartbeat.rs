@@ -1,8 +1,9 @@
 //! Heartbeat: keeps a member's session alive, and reports a rebalance of the group.
 
+use strandline_protocol::ErrorCode;
+
 use super::Context;
 use super::group::{ClassicGroup, GroupState};
-use crate::protocol::ErrorCode;
 
 /// A Heartbeat request.
 #[derive(Debug, Clone)]
@@ -18,11 +19,7 @@ pub struct HeartbeatRequest {
 }
 
 /// Returns the error code for the member.
-pub(in crate::coordinator) fn heartbeat(
-    group: &ClassicGroup,
-    cx: &mut Context<'_>,
-    request: &HeartbeatRequest,
-) -> ErrorCode {
+pub(crate) fn heartbeat(group: &ClassicGroup, cx: &mut Context<'_>, request: &HeartbeatRequest) -> ErrorCode {
     if group.state == GroupState::Dead {
         return ErrorCode::COORDINATOR_NOT_AVAILABLE;
     }

@@ -15,16 +15,16 @@
 //! did not join by then are removed.
 
 use bytes::Bytes;
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
 
 use super::group::{ClassicGroup, GroupState, InitialWait};
 use super::member::{Member, Protocol};
 use super::sync::SyncReply;
 use super::{Context, NEW_MEMBER_JOIN_TIMEOUT_MS};
-use crate::common::ids::Uuid;
-use crate::coordinator::machine::Token;
-use crate::coordinator::records::Record;
-use crate::coordinator::step::{After, Replaced};
-use crate::protocol::ErrorCode;
+use crate::machine::Token;
+use crate::records::Record;
+use crate::step::{After, Replaced};
 
 /// A JoinGroup request.
 #[derive(Debug, Clone)]
@@ -121,12 +121,7 @@ fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
 }
 
 /// Handles JoinGroup for a group, which may have been created for it.
-pub(in crate::coordinator) fn join(
-    group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<JoinReply>,
-    request: JoinRequest,
-) {
+pub(crate) fn join(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<JoinReply>, request: JoinRequest) {
     let is_new = request.member_id.is_empty();
     if !has_room(group, &request.member_id, cx.config.max_size) {
         super::rebalance::remove_member(group, cx, &request.member_id);
@@ -252,7 +247,7 @@ fn add_member(
 }
 
 /// Returns how long a rebalance waits for a member. Before version 1 of JoinGroup, this is the session timeout.
-pub(in crate::coordinator) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 {
+pub(crate) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 {
     if requested < 0 { session_timeout_ms } else { requested }
 }
 
@@ -340,7 +335,7 @@ fn replace_static(
 }
 
 /// Handles the result of the write that replaces a static member.
-pub(in crate::coordinator) fn replaced(
+pub(crate) fn replaced(
     group: Option<&mut ClassicGroup>,
     cx: &mut Context<'_>,
     token: Token<JoinReply>,
@@ -364,7 +359,7 @@ pub(in crate::coordinator) fn replaced(
         group.members.insert(old_id.clone(), replaced.predecessor);
         cx.expect_heartbeat(group, &old_id);
     }
-    let mut reply = JoinReply::error("", crate::coordinator::step::write_error(error));
+    let mut reply = JoinReply::error("", crate::step::write_error(error));
     reply.generation_id = replaced.success.generation_id;
     reply.protocol_type = replaced.success.protocol_type;
     reply.protocol_name = replaced.success.protocol_name;
@@ -383,7 +378,7 @@ pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut Context<'_>)
 
 /// Returns a member id: its `group.instance.id` or `client.id`, followed by a random id in Java's format (8-4-4-4-12
 /// hexadecimal digits).
-pub(in crate::coordinator) fn member_id(name: &str, id: Uuid) -> String {
+pub(crate) fn member_id(name: &str, id: Uuid) -> String {
     let hex = format!("{:032x}", u128::from_be_bytes(id.0));
     format!("{name}-{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }

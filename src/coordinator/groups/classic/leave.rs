@@ -1,10 +1,11 @@
 //! LeaveGroup: members leave by themselves, or an administrator removes them (static members by name alone).
 
+use strandline_protocol::ErrorCode;
+
 use super::Context;
 use super::group::{ClassicGroup, GroupState};
 use super::rebalance::{complete_if_all_joined, prepare, remove_member};
-use crate::coordinator::machine::Token;
-use crate::protocol::ErrorCode;
+use crate::machine::Token;
 
 /// A LeaveGroup request.
 #[derive(Debug, Clone)]
@@ -48,7 +49,7 @@ pub struct LeftMember {
 
 impl LeaveReply {
     /// Creates a response with the same result for all members.
-    pub(in crate::coordinator) fn all(members: Vec<LeavingMember>, error: ErrorCode) -> LeaveReply {
+    pub(crate) fn all(members: Vec<LeavingMember>, error: ErrorCode) -> LeaveReply {
         let left = |member: LeavingMember| LeftMember {
             member_id: member.member_id,
             group_instance_id: member.group_instance_id,
@@ -59,12 +60,7 @@ impl LeaveReply {
 }
 
 /// Handles a LeaveGroup request.
-pub(in crate::coordinator) fn leave(
-    group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<LeaveReply>,
-    request: LeaveRequest,
-) {
+pub(crate) fn leave(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<LeaveReply>, request: LeaveRequest) {
     if group.state == GroupState::Dead {
         let reply = LeaveReply { error: ErrorCode::COORDINATOR_NOT_AVAILABLE, members: Vec::new() };
         return cx.reply(token, reply);

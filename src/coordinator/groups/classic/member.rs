@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::join::JoinReply;
 use super::sync::SyncReply;
-use crate::coordinator::machine::Token;
+use crate::machine::Token;
 
 /// A protocol that a member supports, with its metadata for the leader (for a consumer: its subscription).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,27 +29,28 @@ pub mod heartbeat;
 pub mod join;
 pub mod leave;
 pub mod member;
-pub(in crate::coordinator) mod rebalance;
+pub(crate) mod rebalance;
 pub mod sync;
+
+use strandline_common::ids::Timestamp;
 
 use super::super::machine::Token;
 use super::super::shard::GroupConfig;
 use super::super::step::{After, Reply, Step, Writes};
 use super::super::timers::{TimerKey, Timers};
-use crate::common::ids::Timestamp;
-use crate::coordinator::records::Record;
+use crate::records::Record;
 use group::ClassicGroup;
 
 /// How long the JoinGroup request of a new member may wait. The member cannot send heartbeats yet, and may be gone.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
 /// The state that a transition may use besides the group itself.
-pub(in crate::coordinator) struct Context<'a> {
-    pub(in crate::coordinator) config: &'a GroupConfig,
-    pub(in crate::coordinator) timers: &'a mut Timers,
-    pub(in crate::coordinator) writes: &'a mut Writes,
-    pub(in crate::coordinator) step: &'a mut Step,
-    pub(in crate::coordinator) now: Timestamp,
+pub(crate) struct Context<'a> {
+    pub(crate) config: &'a GroupConfig,
+    pub(crate) timers: &'a mut Timers,
+    pub(crate) writes: &'a mut Writes,
+    pub(crate) step: &'a mut Step,
+    pub(crate) now: Timestamp,
 }
 
 impl Context<'_> {
@@ -62,7 +63,7 @@ impl Context<'_> {
     }
 
     /// Restarts a member's session timeout.
-    pub(in crate::coordinator) fn expect_heartbeat(&mut self, group: &ClassicGroup, member_id: &str) {
+    pub(crate) fn expect_heartbeat(&mut self, group: &ClassicGroup, member_id: &str) {
         if let Some(member) = group.members.get(member_id) {
             self.expect_within(group, member_id, i64::from(member.session_timeout_ms));
         }

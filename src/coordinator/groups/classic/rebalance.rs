@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use strandline_protocol::ErrorCode;
+
 use super::group::{ClassicGroup, GroupState};
 use super::join::{JoinReply, begin_initial_wait, joined};
 use super::member::Member;
 use super::sync::{SyncReply, hand_out};
 use super::{Context, join_key, sync_key};
-use crate::coordinator::records::Record;
-use crate::coordinator::step::After;
-use crate::protocol::ErrorCode;
+use crate::records::Record;
+use crate::step::After;
 
 /// Starts a rebalance if there is none. Otherwise ends the join phase if all members have joined.
 pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut Context<'_>) {
@@ -17,7 +18,7 @@ pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut Context<'_>
 }
 
 /// Starts a rebalance.
-pub(in crate::coordinator) fn prepare(group: &mut ClassicGroup, cx: &mut Context<'_>) {
+pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut Context<'_>) {
     if group.state == GroupState::CompletingRebalance {
         // Members that wait for the assignment will not get it.
         hand_out(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
@@ -48,7 +49,7 @@ pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut Context<
 }
 
 /// Handles the timeout of the join phase.
-pub(in crate::coordinator) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut Context<'_>) {
+pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut Context<'_>) {
     if group.state != GroupState::PreparingRebalance {
         return;
     }
@@ -113,7 +114,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut Context<'_>) {
 }
 
 /// Removes members that did not send SyncGroup in time.
-pub(in crate::coordinator) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut Context<'_>) {
+pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut Context<'_>) {
     let waits = matches!(group.state, GroupState::CompletingRebalance | GroupState::Stable);
     if !waits || group.pending_sync.is_empty() {
         return;
@@ -126,7 +127,7 @@ pub(in crate::coordinator) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut
 }
 
 /// Handles the end of a member's session timeout, or of the time to use a pending id.
-pub(in crate::coordinator) fn session_is_over(group: &mut ClassicGroup, cx: &mut Context<'_>, member_id: &str) {
+pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut Context<'_>, member_id: &str) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         return complete_if_all_joined(group, cx);
@@ -155,13 +156,13 @@ pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut Context<'_>, memb
 }
 
 /// Answers all waiting requests because the coordinator moves. The clients then look for the new one.
-pub(in crate::coordinator) fn unload(group: &mut ClassicGroup, cx: &mut Context<'_>) {
+pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut Context<'_>) {
     group.transition(GroupState::Dead, cx.now);
     refuse_waiting(group, cx, ErrorCode::NOT_COORDINATOR);
 }
 
 /// Answers all waiting requests with an error.
-pub(in crate::coordinator) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut Context<'_>, error: ErrorCode) {
+pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut Context<'_>, error: ErrorCode) {
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {
             let reply = JoinReply::error(&member.member_id, error);

@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strandline_protocol::ErrorCode;
 
 use super::group::{ClassicGroup, GroupState};
 use super::{Context, sync_key};
-use crate::coordinator::machine::Token;
-use crate::coordinator::records::Record;
-use crate::coordinator::step::{After, write_error};
-use crate::protocol::ErrorCode;
+use crate::machine::Token;
+use crate::records::Record;
+use crate::step::{After, write_error};
 
 /// A SyncGroup request.
 #[derive(Debug, Clone)]
@@ -77,12 +77,7 @@ fn check(group: &ClassicGroup, request: &SyncRequest) -> Result<(), ErrorCode> {
 }
 
 /// Handles a SyncGroup request.
-pub(in crate::coordinator) fn sync(
-    group: &mut ClassicGroup,
-    cx: &mut Context<'_>,
-    token: Token<SyncReply>,
-    request: SyncRequest,
-) {
+pub(crate) fn sync(group: &mut ClassicGroup, cx: &mut Context<'_>, token: Token<SyncReply>, request: SyncRequest) {
     let checked = match group.state {
         GroupState::Empty => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => check(group, &request),
@@ -135,7 +130,7 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncReply {
 }
 
 /// Handles the result of writing an assignment. It has no effect if the group has begun another rebalance meanwhile.
-pub(in crate::coordinator) fn written(
+pub(crate) fn written(
     group: &mut ClassicGroup,
     cx: &mut Context<'_>,
     generation_id: i32,

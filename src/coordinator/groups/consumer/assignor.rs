@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::Uuid;
+
 use super::Partitions;
-use crate::common::ids::Uuid;
 
 /// The rounds in which `uniform` moves partitions, if members subscribe to different topics.
 const ROUNDS: usize = 16;

@@ -12,22 +12,22 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_metadata::Image;
+use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
+use strandline_protocol::{DecodeError, ErrorCode, Str};
 
 use super::group::{Change, ConsumerGroup, Member};
 use super::heartbeat::{ConsumerConfig, ConsumerHeartbeat, View, advance, by_topic, check_size, take_over};
 use super::reconcile::{self, Owned};
 use super::records::{ClassicMember, MemberState};
 use super::target;
-use crate::common::ids::Timestamp;
-use crate::coordinator::groups::classic::group::CONSUMER_PROTOCOL_TYPE;
-use crate::coordinator::groups::classic::heartbeat::HeartbeatRequest;
-use crate::coordinator::groups::classic::join::{self, JoinReply, JoinRequest};
-use crate::coordinator::groups::classic::leave::{LeavingMember, LeftMember};
-use crate::coordinator::groups::classic::member::Protocol;
-use crate::coordinator::groups::classic::sync::{SyncReply, SyncRequest};
-use crate::metadata::Image;
-use crate::protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
-use crate::protocol::{DecodeError, ErrorCode, Str};
+use crate::groups::classic::group::CONSUMER_PROTOCOL_TYPE;
+use crate::groups::classic::heartbeat::HeartbeatRequest;
+use crate::groups::classic::join::{self, JoinReply, JoinRequest};
+use crate::groups::classic::leave::{LeavingMember, LeftMember};
+use crate::groups::classic::member::Protocol;
+use crate::groups::classic::sync::{SyncReply, SyncRequest};
 
 /// Returns the ids of partitions that a classic member names. Deleted topics are left out.
 pub(super) fn by_id(topics: &[TopicIndexes], image: &Image) -> Owned {
@@ -181,7 +181,7 @@ pub fn sync(group: &ConsumerGroup, request: &SyncRequest, image: &Image) -> Sync
 pub(super) fn assignment(
     member: &Member,
     protocol: Option<&Protocol>,
-    name_of: impl Fn(crate::common::ids::Uuid) -> Option<String>,
+    name_of: impl Fn(strandline_common::ids::Uuid) -> Option<String>,
 ) -> Bytes {
     let version = protocol.and_then(|protocol| protocol.metadata.first_chunk()).map_or(0, |at| i16::from_be_bytes(*at));
     let topic = |(id, partitions): (_, BTreeSet<i32>)| {

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::{Timestamp, Uuid};
+
 use super::Partitions;
 use super::records::{ConsumerRecord, Current, Matches, MemberState, Subscription};
-use crate::common::ids::{Timestamp, Uuid};
-use crate::coordinator::WriteId;
+use crate::WriteId;
 
 /// The epoch with which a static member leaves for a while.
 pub const LEFT_FOR_A_WHILE: i32 = -2;

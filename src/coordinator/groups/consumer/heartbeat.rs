@@ -14,19 +14,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_config::value::IntMs;
+use strandline_config::{Key, Values, broker as key, group};
+use strandline_metadata::Image;
+use strandline_metadata::image::Configs;
+use strandline_protocol::ErrorCode;
+
 use super::assignor::Assignor;
 use super::group::{Change, ConsumerGroup, LEFT_FOR_A_WHILE, Member, Topic};
 use super::reconcile::{self, Owned};
 use super::records::{ClassicMember, ConsumerRecord, Current, Matches, Subscription};
 use super::{Partitions, target};
-use crate::common::ids::Timestamp;
-use crate::config::value::IntMs;
-use crate::config::{Key, Values, broker as key, group};
-use crate::coordinator::groups::times::next_heartbeat_ms;
-use crate::coordinator::step::write_error;
-use crate::metadata::Image;
-use crate::metadata::image::Configs;
-use crate::protocol::ErrorCode;
+use crate::groups::times::next_heartbeat_ms;
+use crate::step::write_error;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;
@@ -306,7 +307,7 @@ fn interval(group: &ConsumerGroup, config: &ConsumerConfig, now: Timestamp) -> i
 }
 
 /// Checks the fields of a request.
-pub(in crate::coordinator) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<(), Refused> {
+pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerConfig) -> Result<(), Refused> {
     let invalid = |reason: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     if request.group_id.trim().is_empty() {

@@ -9,17 +9,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_metadata::Image;
+use strandline_protocol::embedded;
+
 use super::classic::{assignment, by_id};
 use super::group::{Change, ConsumerGroup, Member, Topic};
 use super::heartbeat::{ConsumerConfig, by_topic};
 use super::records::{ClassicMember, ConsumerRecord, Current, MemberState, Subscription};
 use super::target::{knows_topics, metadata_hash};
-use crate::common::ids::{Timestamp, Uuid};
-use crate::coordinator::groups::classic::group::ClassicGroup;
-use crate::coordinator::groups::classic::member;
-use crate::coordinator::records::{GroupSnapshot, MemberSnapshot};
-use crate::metadata::Image;
-use crate::protocol::embedded;
+use crate::groups::classic::group::ClassicGroup;
+use crate::groups::classic::member;
+use crate::records::{GroupSnapshot, MemberSnapshot};
 
 /// Returns the consumer group that continues a classic group.
 ///

@@ -34,7 +34,7 @@ pub mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::ids::Uuid;
+use strandline_common::ids::Uuid;
 
 pub use group::{Change, ConsumerGroup};
 

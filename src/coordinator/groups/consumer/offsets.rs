@@ -1,10 +1,11 @@
 //! A consumer group for the code that all group types share: commits, lists, expiry, deletion.
 
+use strandline_protocol::ErrorCode;
+
 use super::group::ConsumerGroup;
-use crate::coordinator::groups::kind::{Expiry, GroupKind};
-use crate::coordinator::groups::offsets::CommitRequest;
-use crate::coordinator::records::Record;
-use crate::protocol::ErrorCode;
+use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::offsets::CommitRequest;
+use crate::records::Record;
 
 impl GroupKind for ConsumerGroup {
     fn id(&self) -> &str {

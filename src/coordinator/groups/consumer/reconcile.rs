@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::Uuid;
+
 use super::group::{ConsumerGroup, Member};
 use super::records::{Current, MemberState};
-use crate::common::ids::Uuid;
 
 /// Partitions that a member owns.
 pub type Owned = BTreeSet<(Uuid, i32)>;

@@ -13,11 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
 use super::Partitions;
-use crate::common::ids::{Timestamp, Uuid};
-use crate::coordinator::groups::classic::member::Protocol;
-use crate::protocol::{DecodeError, EncodeError, Message, Str, message};
+use crate::groups::classic::member::Protocol;
 
 message! {
     /// The key of records that exist once for each group.
@@ -214,7 +214,7 @@ pub struct Matches {
 
 /// How the state of a member is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::coordinator) enum StateCodes {
+pub(crate) enum StateCodes {
     Kafka = 0,
     /// As the first releases did. They would take Kafka's code for a member that must give partitions up as stable.
     FromOne = 1,
@@ -243,12 +243,12 @@ impl MemberState {
 }
 
 /// Returns whether records with this key type belong to consumer groups.
-pub(in crate::coordinator) fn is_consumer_key(kind: i16) -> bool {
+pub(crate) fn is_consumer_key(kind: i16) -> bool {
     matches!(kind, GROUP | MEMBER | TARGET | TARGET_MEMBER | CURRENT | EXPRESSION)
 }
 
 /// Returns the type and the bytes of a record's key, and its value.
-pub(in crate::coordinator) fn encode(
+pub(crate) fn encode(
     group_id: &str,
     record: &ConsumerRecord,
     codes: StateCodes,
@@ -297,7 +297,7 @@ pub(in crate::coordinator) fn encode(
 }
 
 /// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
-pub(in crate::coordinator) fn decode(
+pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,
@@ -350,12 +350,12 @@ pub(in crate::coordinator) fn decode(
 }
 
 /// Returns a record's value as bytes.
-pub(in crate::coordinator) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
+pub(crate) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
     value.map(|value| value.to_bytes_with_version(0)).transpose()
 }
 
 /// Decodes a record's value.
-pub(in crate::coordinator) fn value_of<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
+pub(crate) fn value_of<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
     Ok(value.map(M::from_bytes_with_version).transpose()?.map(|(_, value)| value))
 }
 

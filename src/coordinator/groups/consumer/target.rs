@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+
 use super::Partitions;
 use super::assignor::{Assignor, Subscriber};
 use super::group::{Change, ConsumerGroup, Topic};
 use super::records::ConsumerRecord;
-use crate::common::ids::Timestamp;
 
 /// Returns whether the sizes of the subscribed topics are known. After a restart they are not until a request brings the
 /// cluster's metadata.

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::ids::Uuid;
-use crate::coordinator::groups::consumer::Partitions;
+use strandline_common::ids::Uuid;
+
+use crate::groups::consumer::Partitions;
 
 /// Kafka's name for it.
 pub const NAME: &str = "simple";

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_protocol::ErrorCode;
+
 use super::assignor::{self, Reader};
 use super::records::{Current, ShareRecord, StateTopics, Subscriber};
-use crate::common::ids::{Timestamp, Uuid};
-use crate::coordinator::WriteId;
-use crate::coordinator::groups::consumer::Partitions;
-use crate::coordinator::groups::consumer::group::Topic;
-use crate::coordinator::groups::consumer::target::metadata_hash;
-use crate::coordinator::groups::kind::{Expiry, GroupKind};
-use crate::coordinator::groups::offsets::CommitRequest;
-use crate::coordinator::records::Record;
-use crate::protocol::ErrorCode;
+use crate::WriteId;
+use crate::groups::consumer::Partitions;
+use crate::groups::consumer::group::Topic;
+use crate::groups::consumer::target::metadata_hash;
+use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::offsets::CommitRequest;
+use crate::records::Record;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -11,18 +11,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_config::{Values, share};
+use strandline_metadata::Image;
+use strandline_metadata::image::Configs;
+use strandline_protocol::ErrorCode;
+
 use super::group::{ShareChange, ShareGroup};
 use super::records::{ShareRecord, Subscriber};
-use crate::common::ids::Timestamp;
-use crate::config::{Values, share};
-use crate::coordinator::groups::consumer::Partitions;
-use crate::coordinator::groups::consumer::group::Topic;
-use crate::coordinator::groups::consumer::heartbeat::Refused;
-use crate::coordinator::groups::consumer::target::metadata_hash;
-use crate::coordinator::groups::times::GroupTimes;
-use crate::metadata::Image;
-use crate::metadata::image::Configs;
-use crate::protocol::ErrorCode;
+use crate::groups::consumer::Partitions;
+use crate::groups::consumer::group::Topic;
+use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::consumer::target::metadata_hash;
+use crate::groups::times::GroupTimes;
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

@@ -13,11 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
-use crate::common::ids::{Timestamp, Uuid};
-use crate::coordinator::groups::consumer::Partitions;
-use crate::coordinator::groups::consumer::records::{bytes_of, value_of};
-use crate::protocol::{DecodeError, EncodeError, Message, Str, message};
+use crate::groups::consumer::Partitions;
+use crate::groups::consumer::records::{bytes_of, value_of};
 
 message! {
     /// The key of records that exist once for each group.
@@ -172,10 +172,7 @@ impl ShareRecord {
 }
 
 /// Returns the type and the bytes of a record's key, and its value.
-pub(in crate::coordinator) fn encode(
-    group_id: &str,
-    record: &ShareRecord,
-) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || GroupKey { group_id: group_id.into() }.to_bytes(0);
     let member = |member: &str| MemberKey { group_id: group_id.into(), member_id: member.into() }.to_bytes(0);
     Ok(match record {
@@ -226,12 +223,12 @@ pub(in crate::coordinator) fn encode(
 }
 
 /// Returns whether a key of type `kind` belongs to a share group.
-pub(in crate::coordinator) fn is_share_key(kind: i16) -> bool {
+pub(crate) fn is_share_key(kind: i16) -> bool {
     (MEMBER..=STATES).contains(&kind)
 }
 
 /// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
-pub(in crate::coordinator) fn decode(
+pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::{Offset, Uuid};
+
 use super::group::ShareChange;
 use super::records::{Named, ShareRecord, StateTopics};
-use crate::common::ids::{Offset, Uuid};
 
 /// What the coordinator asks of the share coordinator.
 #[derive(Debug, Clone, PartialEq)]

@@ -228,7 +228,7 @@ fn is_less((tasks, threads): (usize, usize), (others, other_threads): (usize, us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::groups::streams::tasks::Tasks;
+    use crate::groups::streams::tasks::Tasks;
 
     fn task(partition: i32) -> TaskId {
         TaskId { subtopology: "0".into(), partition }

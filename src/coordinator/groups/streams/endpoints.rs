@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicPartition};
+
 use super::group::StreamsGroup;
 use super::records;
 use super::tasks::TaskId;
 use super::topology::sources;
-use crate::coordinator::groups::share::heartbeat::Sizes;
-use crate::protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicPartition};
+use crate::groups::share::heartbeat::Sizes;
 
 /// Returns one entry for each member with an endpoint. Threads of one process have the same endpoint, and an entry each.
 pub fn by_endpoint(group: &StreamsGroup, sizes: &Sizes) -> Vec<EndpointToPartitions> {

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::streams_group_heartbeat::Topology;
+
 use super::records::{Current, Epoch, StreamsRecord, Thread, ThreadState};
 use super::tasks::{TaskId, TaskSets};
 use super::topology::{self, Condition, Layout};
-use crate::common::ids::Timestamp;
-use crate::coordinator::WriteId;
-use crate::coordinator::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::coordinator::groups::kind::{Expiry, GroupKind};
-use crate::coordinator::groups::offsets::CommitRequest;
-use crate::coordinator::records::Record;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::streams_group_heartbeat::Topology;
+use crate::WriteId;
+use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
+use crate::groups::kind::{Expiry, GroupKind};
+use crate::groups::offsets::CommitRequest;
+use crate::records::Record;
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -14,22 +14,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::ids::Timestamp;
+use strandline_config::{Values, split_list, streams as key};
+use strandline_metadata::image::Configs;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicInfo, Topology};
+
 use super::endpoints::by_endpoint;
 use super::group::{StreamsChange, StreamsGroup, StreamsMember};
 use super::reconcile;
 use super::records::{Current, StreamsRecord, Thread};
 use super::tasks::{TaskId, TaskSets, Tasks};
 use super::topology::{self, Condition};
-use crate::common::ids::Timestamp;
-use crate::config::{Values, split_list, streams as key};
-use crate::coordinator::groups::consumer::group::{LEFT_FOR_A_WHILE, Topic};
-use crate::coordinator::groups::consumer::heartbeat::Refused;
-use crate::coordinator::groups::consumer::target::metadata_hash;
-use crate::coordinator::groups::share::heartbeat::Sizes;
-use crate::coordinator::groups::times::{GroupTimes, next_heartbeat_ms};
-use crate::metadata::image::Configs;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::streams_group_heartbeat::{EndpointToPartitions, TopicInfo, Topology};
+use crate::groups::consumer::group::{LEFT_FOR_A_WHILE, Topic};
+use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::consumer::target::metadata_hash;
+use crate::groups::share::heartbeat::Sizes;
+use crate::groups::times::{GroupTimes, next_heartbeat_ms};
 
 /// The epoch with which a member leaves.
 const LEAVES: i32 = -1;

@@ -86,8 +86,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::coordinator::groups::streams::records::StreamsRecord;
-    use crate::coordinator::groups::streams::tasks::Tasks;
+    use crate::groups::streams::records::StreamsRecord;
+    use crate::groups::streams::tasks::Tasks;
 
     fn tasks(partitions: &[i32]) -> Tasks {
         partitions.iter().map(|partition| TaskId { subtopology: "0".into(), partition: *partition }).collect()

@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
+use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
 
 use super::tasks::{ActiveTasks, Held, TaskId, TaskSets, Tasks};
-use crate::common::ids::Timestamp;
-use crate::coordinator::groups::consumer::records::{bytes_of, value_of};
-use crate::protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
-use crate::protocol::{DecodeError, EncodeError, Message, Str, message};
+use crate::groups::consumer::records::{bytes_of, value_of};
 
 message! {
     /// The key of records that exist once for each group.
@@ -220,10 +220,7 @@ impl StreamsRecord {
 }
 
 /// Returns the type and the bytes of a record's key, and its value.
-pub(in crate::coordinator) fn encode(
-    group_id: &str,
-    record: &StreamsRecord,
-) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || GroupKey { group_id: group_id.into() }.to_bytes(0);
     let member = |member: &str| MemberKey { group_id: group_id.into(), member_id: member.into() }.to_bytes(0);
     Ok(match record {
@@ -288,7 +285,7 @@ pub(in crate::coordinator) fn encode(
 }
 
 /// Decodes the key of type `kind` and its value. Returns the group and the change; `None` for another type.
-pub(in crate::coordinator) fn decode(
+pub(crate) fn decode(
     kind: i16,
     key: Bytes,
     value: Option<Bytes>,

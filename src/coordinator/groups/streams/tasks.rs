@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use crate::protocol::messages::streams_group_heartbeat::TaskIds;
+use strandline_protocol::messages::streams_group_heartbeat::TaskIds;
 
 /// A task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

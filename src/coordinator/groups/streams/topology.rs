@@ -12,10 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::coordinator::groups::consumer::heartbeat::Refused;
-use crate::coordinator::groups::share::heartbeat::Sizes;
-use crate::protocol::ErrorCode;
-use crate::protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+
+use crate::groups::consumer::heartbeat::Refused;
+use crate::groups::share::heartbeat::Sizes;
 
 /// Why a program cannot run now. Members receive it, and stay in the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -249,10 +250,11 @@ pub fn few<'a>(names: impl Iterator<Item = &'a str>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use strandline_common::ids::Uuid;
+    use strandline_protocol::messages::streams_group_heartbeat::CopartitionGroup;
+
     use super::*;
-    use crate::common::ids::Uuid;
-    use crate::coordinator::groups::consumer::group::Topic;
-    use crate::protocol::messages::streams_group_heartbeat::CopartitionGroup;
+    use crate::groups::consumer::group::Topic;
 
     fn info(name: &str, partitions: i32) -> TopicInfo {
         TopicInfo { name: name.into(), partitions, ..TopicInfo::default() }

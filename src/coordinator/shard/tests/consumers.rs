@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use strandline_metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord, ResourceType};
 
 use super::*;
-use crate::coordinator::groups::consumer::heartbeat::{ConsumerHeartbeat, HeartbeatResult, Refused, Topics};
-use crate::coordinator::groups::consumer::reconcile::Owned;
-use crate::metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
-use crate::metadata::{Image, MetadataRecord, ResourceType};
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, HeartbeatResult, Refused, Topics};
+use crate::groups::consumer::reconcile::Owned;
 
 const TOPIC: Uuid = Uuid([1; 16]);
 const OTHER: Uuid = Uuid([2; 16]);

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
 
 use super::consumers::{Reader, image_of_size};
 use super::*;
-use crate::coordinator::groups::classic::join::JoinedMember;
-use crate::coordinator::groups::consumer::heartbeat::ConsumerHeartbeat;
-use crate::protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
+use crate::groups::classic::join::JoinedMember;
+use crate::groups::consumer::heartbeat::ConsumerHeartbeat;
 
 /// A consumer of the classic protocol that gives all partitions up before it joins again.
 #[derive(Debug, Clone, Default)]

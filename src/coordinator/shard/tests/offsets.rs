@@ -1,9 +1,10 @@
 //! Tests of committing, fetching, deleting and expiring offsets.
 
+use strandline_metadata::records::TopicRecord;
+use strandline_metadata::{Image, MetadataRecord};
+
 use super::*;
-use crate::coordinator::Producer;
-use crate::metadata::records::TopicRecord;
-use crate::metadata::{Image, MetadataRecord};
+use crate::Producer;
 
 pub(super) const RETENTION: i64 = 7 * 24 * 3_600_000;
 pub(super) const CHECK: i64 = 600_000;

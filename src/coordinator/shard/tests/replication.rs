@@ -3,7 +3,7 @@
 use super::consumers::{Reader, image_of_size};
 use super::offsets::{CHECK, RETENTION, image_of};
 use super::*;
-use crate::coordinator::groups::consumer::heartbeat::{ConsumerHeartbeat, Topics};
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, Topics};
 
 /// Returns a world in which group `g` has committed 5, and whose replicas lag behind from then on.
 fn lagging() -> World {

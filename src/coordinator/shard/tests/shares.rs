@@ -2,9 +2,9 @@
 
 use super::consumers::image_of_size;
 use super::*;
-use crate::coordinator::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatReply, ShareHeartbeatResult};
-use crate::coordinator::groups::share::states::Beginning;
-use crate::coordinator::groups::share::{ShareAnswer, ShareCall};
+use crate::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatReply, ShareHeartbeatResult};
+use crate::groups::share::states::Beginning;
+use crate::groups::share::{ShareAnswer, ShareCall};
 
 impl World {
     fn send_share(&mut self, member: &str, epoch: i32, image: &Image) -> ReplyToken {

@@ -1,12 +1,13 @@
 //! Streams groups (KIP-1071), with members that behave as Kafka Streams does.
 
+use strandline_metadata::MetadataRecord;
+use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+
 use super::*;
-use crate::coordinator::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
-use crate::coordinator::groups::streams::tasks::TaskSets;
-use crate::coordinator::groups::streams::topology;
-use crate::metadata::MetadataRecord;
-use crate::metadata::records::{PartitionRecord, TopicRecord};
-use crate::protocol::messages::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+use crate::groups::streams::heartbeat::{StreamsHeartbeat, StreamsHeartbeatResult, StreamsReply};
+use crate::groups::streams::tasks::TaskSets;
+use crate::groups::streams::topology;
 
 /// Returns metadata with these topics, of two partitions each.
 fn image(names: &[&str]) -> Image {

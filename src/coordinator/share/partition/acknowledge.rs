@@ -3,11 +3,12 @@
 //! An acknowledgement names neighbouring records, with one type for all of them or one for each. If one of the records is not
 //! locked by the member, none of the request's acknowledgements for this partition has an effect.
 
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_protocol::ErrorCode;
+
 use super::{InFlightState, Lock, SharePartition, ShareStep};
-use crate::common::ids::{Offset, Timestamp};
-use crate::coordinator::machine::ReplyToken;
-use crate::coordinator::share::states::RecordState;
-use crate::protocol::ErrorCode;
+use crate::machine::ReplyToken;
+use crate::share::states::RecordState;
 
 /// What became of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,9 +12,10 @@
 //!                    A record that may be delivered only once more comes alone
 //! ```
 
+use strandline_common::ids::{Offset, Timestamp};
+
 use super::{InFlightState, Lock, MemberId, Record, SharePartition};
-use crate::common::ids::{Offset, Timestamp};
-use crate::coordinator::share::states::RecordState;
+use crate::share::states::RecordState;
 
 /// A batch of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

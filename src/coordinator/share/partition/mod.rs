@@ -35,12 +35,12 @@ pub mod writes;
 
 use std::sync::Arc;
 
-use super::states::{RecordState, StateBatch};
-use crate::common::ids::{Offset, Timestamp};
-use crate::common::runs::{Run, Runs};
-use crate::coordinator::machine::ReplyToken;
-use crate::protocol::ErrorCode;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::runs::{Run, Runs};
+use strandline_protocol::ErrorCode;
 
+use super::states::{RecordState, StateBatch};
+use crate::machine::ReplyToken;
 use writes::Writes;
 
 /// The configs of a share group that its share partitions follow.

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::acknowledge::{Acknowledgement, Decision, is_well_formed};
 use super::acquire::{Acquired, LogBatch, Wanted};
 use super::*;
-use crate::coordinator::share::states::{Progress, States};
+use crate::share::states::{Progress, States};
 
 const LOCK_MS: i64 = 30_000;
 const ANY: Wanted = Wanted { records: 500, is_strict: false, range: 500 };

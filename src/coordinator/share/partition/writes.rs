@@ -1,11 +1,12 @@
 //! The stored state of a share partition: what is written, and what follows from the result.
 
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::runs::Run;
+use strandline_protocol::ErrorCode;
+
 use super::{DeadLetters, InFlightState, SharePartition, ShareStep, StateChange};
-use crate::common::ids::{Offset, Timestamp};
-use crate::common::runs::Run;
-use crate::coordinator::machine::ReplyToken;
-use crate::coordinator::share::states::{Progress, RecordState};
-use crate::protocol::ErrorCode;
+use crate::machine::ReplyToken;
+use crate::share::states::{Progress, RecordState};
 
 /// Changes of a share partition.
 #[derive(Debug, Default)]

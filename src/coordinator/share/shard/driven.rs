@@ -1,16 +1,16 @@
 //! The methods that the runtime calls: the log, the time, and the cluster's metadata.
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Timestamp};
+use strandline_config::{Values, share};
+use strandline_metadata::Image;
+use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{After, Answer, Call, Changed, Cleaning, ReadState, Reply, ShareShard, Step};
-use crate::common::ids::{LeaderEpoch, Timestamp};
-use crate::config::{Values, share};
-use crate::coordinator::machine::{Coordinator, Producer, WriteId};
-use crate::coordinator::records::RecordError;
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::records::{Record, StateRecord};
-use crate::metadata::Image;
-use crate::protocol::{EncodeError, ErrorCode};
+use crate::machine::{Coordinator, Producer, WriteId};
+use crate::records::RecordError;
+use crate::share::ShareKey;
+use crate::share::records::{Record, StateRecord};
 
 /// The log is shortened when it has this many records, and [`LONG`] times as many as there are states.
 const SHORT: usize = 1_000;

@@ -1,8 +1,9 @@
 //! The state of one share partition.
 
-use crate::common::ids::{LeaderEpoch, Offset, Timestamp};
-use crate::coordinator::share::records::{Snapshot, Update};
-use crate::coordinator::share::states::States;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+
+use crate::share::records::{Snapshot, Update};
+use crate::share::states::States;
 
 /// The stored state of a share partition.
 #[derive(Debug, Clone, PartialEq)]

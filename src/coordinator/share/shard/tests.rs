@@ -1,10 +1,11 @@
 //! Tests of the share coordinator with a simulated log.
 
+use strandline_common::ids::Uuid;
+use strandline_common::runs::Run;
+
 use super::*;
-use crate::common::ids::Uuid;
-use crate::common::runs::Run;
-use crate::coordinator::machine::Coordinator;
-use crate::coordinator::share::states::{Progress, RecordState};
+use crate::machine::Coordinator;
+use crate::share::states::{Progress, RecordState};
 
 /// A shard with its log.
 struct World {

@@ -1,17 +1,17 @@
 //! The methods that the runtime calls: the log, the time, and the answers of other brokers.
 
 use bytes::Bytes;
+use strandline_common::ids::{LeaderEpoch, Timestamp};
+use strandline_config::Values;
+use strandline_metadata::Image;
+use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{Answer, Call, Reply, Request, Step, TransactionConfig, TransactionShard};
-use crate::common::ids::{LeaderEpoch, Timestamp};
-use crate::config::Values;
-use crate::coordinator::machine::{Coordinator, Producer, WriteId};
-use crate::coordinator::records::RecordError;
-use crate::coordinator::step::write_error;
-use crate::coordinator::transactions::partitions::JoinReply;
-use crate::coordinator::transactions::records::Record;
-use crate::metadata::Image;
-use crate::protocol::{EncodeError, ErrorCode};
+use crate::machine::{Coordinator, Producer, WriteId};
+use crate::records::RecordError;
+use crate::step::write_error;
+use crate::transactions::partitions::JoinReply;
+use crate::transactions::records::Record;
 
 /// The feature that sets the protocol of transactions.
 const FEATURE: &str = "transaction.version";

@@ -1,7 +1,7 @@
 //! Tests of EndTxn and of markers, with both protocols.
 
 use super::*;
-use crate::coordinator::transactions::transaction::LAST_EPOCH;
+use crate::transactions::transaction::LAST_EPOCH;
 
 const INVALID: EndReply = Err(ErrorCode::INVALID_TXN_STATE);
 const FENCED: EndReply = Err(ErrorCode::PRODUCER_FENCED);

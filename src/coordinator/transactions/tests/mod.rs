@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::*;
-use crate::coordinator::machine::Coordinator;
+use crate::machine::Coordinator;
 
 const TIMEOUT: i32 = 60_000;
 /// The epoch in which the shard's partition is led.

@@ -1,7 +1,7 @@
 //! Tests of InitProducerId: epochs, fencing, and new producer ids.
 
 use super::*;
-use crate::coordinator::transactions::transaction::LAST_EPOCH;
+use crate::transactions::transaction::LAST_EPOCH;
 
 #[test]
 fn each_start_of_a_producer_fences_the_one_before() {

@@ -1,12 +1,13 @@
 //! Elections while no replica is in sync (KIP-966), by example.
 
+use strandline_config::Values;
+use strandline_config::alter::Alteration;
+use strandline_protocol::{ErrorCode, Str};
+
 use super::super::failover::tests::{apply, cluster, fence, isr_request, unfence};
 use super::*;
-use crate::config::Values;
-use crate::config::alter::Alteration;
-use crate::metadata::plan::{self, Registration};
-use crate::metadata::records::{FeatureLevelRecord, MetadataRecord};
-use crate::protocol::{ErrorCode, Str};
+use crate::plan::{self, Registration};
+use crate::records::{FeatureLevelRecord, MetadataRecord};
 
 /// A partition on brokers 1, 2 and 3 with a minimum of two in-sync replicas. Replicas stay eligible.
 fn eligible() -> Image {
@@ -16,14 +17,14 @@ fn eligible() -> Image {
 }
 
 /// Keeps replicas eligible, with a minimum of two in-sync replicas.
-pub(in crate::metadata::plan) fn keep(image: &mut Image) {
+pub(in crate::plan) fn keep(image: &mut Image) {
     let feature = FeatureLevelRecord { name: Str::from(ELIGIBLE_FEATURE), feature_level: 1 };
     let min = super::super::configs::config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some("2"));
     apply(image, [MetadataRecord::FeatureLevel(feature), min]);
 }
 
 /// Restarts a broker after a clean or unclean shutdown.
-pub(in crate::metadata::plan) fn restart(image: &mut Image, id: NodeId, clean: bool) {
+pub(in crate::plan) fn restart(image: &mut Image, id: NodeId, clean: bool) {
     let known = image.broker(id).unwrap();
     let previous_epoch = if clean { known.epoch } else { -1 };
     let log_dir = known.log_dirs[0];

@@ -1,7 +1,8 @@
 //! The life of delegation tokens, with time as an argument.
 
+use strandline_security::Secret;
+
 use super::*;
-use crate::security::Secret;
 
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;

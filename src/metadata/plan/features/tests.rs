@@ -1,10 +1,11 @@
 //! Level changes, and rejections with Kafka's messages.
 
+use strandline_common::ids::Uuid;
+
 use super::super::configs::config_record;
 use super::super::failover::tests::apply;
 use super::*;
-use crate::common::ids::Uuid;
-use crate::metadata::plan::{Registration, register_broker, unfence_broker};
+use crate::plan::{Registration, register_broker, unfence_broker};
 
 /// Creates a cluster of this version with brokers 1 and 2, with or without eligible replicas.
 fn cluster(eligible: bool) -> Image {

@@ -10,11 +10,12 @@
 //!
 //! If a member breaks a rule on purpose ([`Wrong`]), some seed must fail. `STRANDLINE_SEEDS=100000` runs that many seeds.
 
+use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
+
 use super::super::classic::ClassicMember;
 use super::super::consumer::ConsumerMember;
 use super::*;
-use crate::client::consumer::protocol::{read_subscription, write_assignment};
-use crate::protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
+use crate::consumer::protocol::{read_subscription, write_assignment};
 
 /// The number of seeds, unless the environment has another one.
 const SEEDS: u64 = 100;
@@ -488,7 +489,7 @@ impl<M: Membership> Membership for Odd<M> {
 }
 
 fn seeds() -> u64 {
-    crate::common::soak::seeds("STRANDLINE_SEEDS", SEEDS)
+    strandline_common::soak::seeds("STRANDLINE_SEEDS", SEEDS)
 }
 
 fn run_classic(seed: u64, wrong: Wrong) {

@@ -1,9 +1,10 @@
 //! Stories of members of classic groups.
 
+use strandline_protocol::messages::join_group::JoinGroupResponseMember;
+
 use super::super::classic::ClassicMember;
 use super::*;
-use crate::client::consumer::protocol::{read_subscription, write_assignment};
-use crate::protocol::messages::join_group::JoinGroupResponseMember;
+use crate::consumer::protocol::{read_subscription, write_assignment};
 
 type Member = Story<ClassicMember>;
 
@@ -122,8 +123,8 @@ fn the_leader_assigns_the_partitions_and_watches_their_number() {
     let mut member = member(&[]);
     member.poll();
     let (ticket, request) = member.join();
-    let other = crate::client::consumer::assignor::Member { topics: ["u".to_owned()].into(), ..Default::default() };
-    let metadata = crate::client::consumer::protocol::write_subscription(Assignor::Range, &other);
+    let other = crate::consumer::assignor::Member { topics: ["u".to_owned()].into(), ..Default::default() };
+    let metadata = crate::consumer::protocol::write_subscription(Assignor::Range, &other);
     let members = [("m", request.protocols[0].metadata.clone()), ("n", metadata)];
     let members = members
         .map(|(id, metadata)| JoinGroupResponseMember { member_id: id.into(), metadata, ..Default::default() })

@@ -1,8 +1,9 @@
 //! Stories of members whose partitions the coordinator assigns.
 
+use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
+
 use super::super::consumer::ConsumerMember;
 use super::*;
-use crate::protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
 
 type Member = Story<ConsumerMember>;
 

@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 
+use strandline_record::batch::increment_sequence;
+
 use super::*;
-use crate::record::batch::increment_sequence;
 
 /// Brokers remember as many batches of a producer.
 const REMEMBERED: usize = 5;

@@ -1,0 +1,207 @@
+//! Reads one partition from a store: a few parts at the same time, in their order.
+//!
+//! Of the first and the last segment, only the bytes between the scan's offsets are requested. The CRC of each batch is
+//! checked, because no broker and no client sees these bytes.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use strandline_common::ids::Offset;
+use strandline_record::{BatchError, LOG_OVERHEAD, batches};
+use strandline_tiered::object::Damaged;
+use strandline_tiered::{RemoteLog, RemoteSegment, SegmentReader, StoreError, names};
+use tokio::task::JoinHandle;
+
+use super::StoreSource;
+use crate::ScanError;
+use crate::source::{Chunk, Cursor, PartitionRange};
+
+/// How many bytes are requested at once.
+const PART: u64 = 8 << 20;
+/// How many requests are in flight.
+const AHEAD: usize = 4;
+/// How many bytes of unused buffers are kept until the end of the partition. The parts of a whole record batch become free
+/// together, and new memory for the next ones would cost more than reading them.
+const KEPT_BUFFERS: usize = 128 << 20;
+
+/// Bytes of a segment, or the request for them.
+pub(super) struct Part<B> {
+    /// The index of the segment in the partition's state.
+    segment: usize,
+    /// Whether the scan needs no more of the segment. The bytes then end with a whole batch.
+    is_last: bool,
+    pub(super) bytes: B,
+}
+
+pub(super) struct StoreCursor {
+    source: StoreSource,
+    /// The offsets that were not returned yet.
+    range: PartitionRange,
+    read_committed: bool,
+    /// The indexes of the segments that were not requested yet.
+    segments: Range<usize>,
+    /// The segment that is being requested, with its remaining bytes.
+    remaining: Option<(usize, Range<u64>)>,
+    /// The requests in flight, in order.
+    pub(super) requests: VecDeque<Part<JoinHandle<Result<Bytes, StoreError>>>>,
+    /// The first bytes of a batch whose end is in the next part.
+    partial: Bytes,
+    /// The bytes of a part after such a batch.
+    ready: Option<Part<Bytes>>,
+    /// The offset after the last batch that was checked, with its segment.
+    checked: Option<(usize, Offset)>,
+}
+
+impl StoreCursor {
+    pub(super) fn new(source: StoreSource, range: PartitionRange, read_committed: bool) -> StoreCursor {
+        let source = StoreSource { files: source.files.with_buffers(KEPT_BUFFERS), ..source };
+        let all = source.partitions.get(&range.partition).map_or(&[][..], |state| &state.segments);
+        let first = all.partition_point(|segment| segment.end <= range.start);
+        let segments = first..all.partition_point(|segment| segment.start < range.end);
+        StoreCursor {
+            source,
+            range,
+            read_committed,
+            segments,
+            remaining: None,
+            requests: VecDeque::new(),
+            partial: Bytes::new(),
+            ready: None,
+            checked: None,
+        }
+    }
+
+    /// Returns a segment by an index from `segments`. The partition exists, because otherwise there are none.
+    fn segment(&self, index: usize) -> &RemoteSegment {
+        &self.source.partitions[&self.range.partition].segments[index]
+    }
+
+    /// Blocks until a request has ended.
+    fn wait<T>(&self, request: JoinHandle<Result<T, StoreError>>) -> Result<T, ScanError> {
+        let result = self.source.runtime.block_on(request).map_err(|error| ScanError::Store(error.to_string()))?;
+        result.map_err(|error| self.source.failed(self.range.partition, &error))
+    }
+
+    /// Sends requests until enough are in flight.
+    pub(super) fn request(&mut self) -> Result<(), ScanError> {
+        while self.requests.len() < AHEAD {
+            let (segment, bytes) = match self.remaining.take() {
+                Some(remaining) => remaining,
+                None => {
+                    let Some(index) = self.segments.next() else { return Ok(()) };
+                    (index, self.needed_bytes(self.segment(index))?)
+                }
+            };
+            let end = bytes.end.min(bytes.start + PART);
+            let (files, object) = (self.source.files.clone(), self.segment(segment).object.clone());
+            let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
+            self.requests.push_back(Part { segment, is_last: end == bytes.end, bytes: request });
+            self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
+        }
+        Ok(())
+    }
+
+    /// Returns the positions in a segment between which the scan needs it.
+    fn needed_bytes(&self, segment: &RemoteSegment) -> Result<Range<u64>, ScanError> {
+        let PartitionRange { start, end, .. } = self.range;
+        if start <= segment.start && segment.end <= end {
+            return Ok(0..segment.bytes);
+        }
+        let (source, of_task) = (self.source.clone(), segment.clone());
+        let tail = self.wait(self.source.runtime.spawn(async move { source.tail(&of_task).await }))?;
+        Ok(tail.position_before(start)..tail.position_after(end).unwrap_or(segment.bytes))
+    }
+
+    /// Returns the next bytes, which begin with a batch.
+    fn next_part(&mut self) -> Result<Option<Part<Bytes>>, ScanError> {
+        if let Some(ready) = self.ready.take() {
+            return Ok(Some(ready));
+        }
+        self.request()?;
+        let Some(Part { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
+        let bytes = self.wait(bytes)?;
+        if self.partial.is_empty() {
+            return Ok(Some(Part { segment, is_last, bytes }));
+        }
+        // Only the batch between two parts is copied.
+        let (batch, others) = completed(&self.partial, bytes);
+        self.ready = (!others.is_empty()).then_some(Part { segment, is_last, bytes: others });
+        Ok(Some(Part { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
+    }
+
+    /// Checks the batches of a part, and keeps an incomplete one. Returns those that the scan needs, and the offset after
+    /// them.
+    fn select(&mut self, part: &Part<Bytes>) -> Result<(Bytes, Offset), Damaged> {
+        let segment = self.segment(part.segment);
+        let checked = self.checked.filter(|(index, _)| *index == part.segment);
+        let mut next = checked.map_or(segment.start, |(_, next)| next);
+        let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
+        let (mut at, mut needed, mut needed_end) = (0, 0..0, self.range.start);
+        for batch in batches(&part.bytes) {
+            let damaged = |what: &dyn std::fmt::Display| {
+                Damaged(format!("{} is damaged at offset {next}: {what}", segment.object))
+            };
+            let batch = match batch {
+                Err(BatchError::Incomplete { .. }) if !part.is_last => break,
+                batch => batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| damaged(&error))?,
+            };
+            // The CRC leaves the base offset out.
+            if !(next..object_end).contains(&batch.base_offset()) {
+                let found = batch.base_offset();
+                return Err(damaged(&format_args!(
+                    "a batch has offset {found}: it must be from {next} to {}",
+                    object_end - 1
+                )));
+            }
+            (at, next) = (at + batch.size_in_bytes(), batch.next_offset());
+            if next <= self.range.start {
+                needed = at..at;
+            } else if batch.base_offset() < segment.end.min(self.range.end) {
+                (needed.end, needed_end) = (at, next);
+            }
+        }
+        (self.partial, self.checked) = (part.bytes.slice(at..), Some((part.segment, next)));
+        Ok((part.bytes.slice(needed), needed_end))
+    }
+
+    /// Returns the aborted transactions with records between these offsets, each by its producer and its first offset.
+    fn aborted(&self, start: Offset, end: Offset) -> Result<Vec<(i64, Offset)>, ScanError> {
+        let (source, partition) = (self.source.clone(), self.range.partition);
+        let found = self.wait(self.source.runtime.spawn(async move {
+            RemoteLog { state: &source.partitions[&partition], reader: &source }.aborted(start, end).await
+        }))?;
+        Ok(found.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect())
+    }
+}
+
+/// Returns the batch that begins with `partial` and ends in `part`, and the bytes after it.
+fn completed(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
+    let length = partial.iter().chain(&part).skip(8).take(4).fold(0, |length, byte| length << 8 | usize::from(*byte));
+    let missing = (LOG_OVERHEAD + length).saturating_sub(partial.len()).min(part.len());
+    let end = part.split_to(missing);
+    ([&partial[..], &end].concat().into(), part)
+}
+
+impl Cursor for StoreCursor {
+    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+        while self.range.start < self.range.end
+            && let Some(part) = self.next_part()?
+        {
+            let (batches, end) =
+                self.select(&part).map_err(|error| self.source.failed(self.range.partition, &error.into()))?;
+            if !batches.is_empty() {
+                let aborted = if self.read_committed { self.aborted(self.range.start, end)? } else { Vec::new() };
+                self.range.start = end;
+                return Ok(Some(Chunk { batches, aborted }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Drop for StoreCursor {
+    fn drop(&mut self) {
+        self.requests.iter().for_each(|request| request.bytes.abort());
+    }
+}

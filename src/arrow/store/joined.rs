@@ -1,0 +1,146 @@
+//! A topic of a running cluster as the source of a scan: old records are read from the store, the others from the brokers.
+//!
+//! ```text
+//!   log start          local start            log end
+//!   |-- object store --|-- brokers -----------|
+//! ```
+//! The brokers report where each part begins, and find offsets by time. So a scan has the same rows as one that reads
+//! everything through the brokers. If the store cannot be read, its records come through the brokers too, with a warning.
+//!
+//! The calls block, so they must not be made on the runtime's own threads.
+
+use std::collections::BTreeMap;
+
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_tiered::files::{Files, StoreError};
+use strandline_tiered::names::PartitionName;
+use tokio::runtime::Handle;
+
+use super::StoreSource;
+use crate::source::{Chunk, Cursor, PartitionRange, Source, last_batch_end};
+use crate::{FetchSource, ScanError};
+
+/// The source; see the module.
+#[derive(Debug, Clone)]
+pub struct JoinedSource {
+    brokers: FetchSource,
+    files: Files,
+    runtime: Handle,
+}
+
+impl JoinedSource {
+    /// Creates the source of a topic from that of its brokers and their store. Sends no request.
+    pub fn new(brokers: FetchSource, files: Files, runtime: Handle) -> JoinedSource {
+        JoinedSource { brokers, files, runtime }
+    }
+
+    /// Checks that the store has the old records of the topic, if there are any.
+    ///
+    /// # Errors
+    /// [`ScanError::Store`] with the reason why a scan would read them through the brokers; and the errors of the brokers.
+    pub fn check(&self) -> Result<(), ScanError> {
+        for range in self.brokers.bounds(false)? {
+            let local_start = self.brokers.local_start(range.partition)?;
+            if range.start < local_start {
+                return self.stored(range.partition, local_start).map(drop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the part of a partition in the store, which must have the records up to `end`.
+    fn stored(&self, partition: i32, end: Offset) -> Result<StoreSource, ScanError> {
+        let (topic, topic_id) = (self.brokers.topic().to_owned(), self.brokers.topic_id());
+        let cluster_id = self.brokers.cluster_id().unwrap_or_default();
+        let name = PartitionName { cluster_id, topic, topic_id, partition };
+        let (files, wanted) = (self.files.clone(), name.clone());
+        let reading = self.runtime.spawn(async move { files.newest_state(&wanted).await });
+        let found = self.runtime.block_on(reading).map_err(|error| ScanError::Store(error.to_string()))?;
+        let failed = |reason: &dyn std::fmt::Display| ScanError::Store(format!("{}: {reason}", self.files.url()));
+        match found.map_err(|error: StoreError| failed(&error))? {
+            Some((_, state)) if state.end().is_some_and(|stored| stored >= end) => {
+                let states = BTreeMap::from([(partition, state)]);
+                Ok(StoreSource::new(self.files.clone(), self.runtime.clone(), &name.topic, topic_id, states))
+            }
+            _ => Err(failed(&format_args!("{name} does not have all records before offset {end}"))),
+        }
+    }
+
+    fn warn(&self, partition: i32, error: &ScanError) {
+        let partition = TopicPartition::new(self.brokers.topic(), partition);
+        // Programs without `tracing` show the warnings of this target.
+        tracing::warn!(
+            target: "strandline::client",
+            %partition,
+            %error,
+            "a scan reads old records through the brokers, because the object store could not be read"
+        );
+    }
+}
+
+impl Source for JoinedSource {
+    fn topic(&self) -> &str {
+        self.brokers.topic()
+    }
+
+    fn topic_id(&self) -> Uuid {
+        self.brokers.topic_id()
+    }
+
+    fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {
+        self.brokers.bounds(read_committed)
+    }
+
+    fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
+        self.brokers.offsets_for_time(partitions, timestamp)
+    }
+
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+        let end = self.brokers.local_start(range.partition)?.min(range.end);
+        let mut stored = None;
+        if range.start < end {
+            let old = PartitionRange { end, ..range };
+            match self.stored(range.partition, end).and_then(|source| source.open(old, read_committed)) {
+                Ok(cursor) => stored = Some((cursor, end)),
+                Err(error) => self.warn(range.partition, &error),
+            }
+        }
+        Ok(Box::new(JoinedCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
+    }
+}
+
+/// Reads one partition.
+struct JoinedCursor {
+    source: JoinedSource,
+    /// What is not read yet.
+    range: PartitionRange,
+    read_committed: bool,
+    /// Reads the part in the store, which ends at this offset.
+    stored: Option<(Box<dyn Cursor>, Offset)>,
+    /// Reads the rest.
+    brokers: Option<Box<dyn Cursor>>,
+}
+
+impl Cursor for JoinedCursor {
+    fn next(&mut self) -> Result<Option<Chunk>, ScanError> {
+        while let Some((cursor, end)) = &mut self.stored {
+            match cursor.next() {
+                Ok(Some(chunk)) => {
+                    self.range.start = last_batch_end(&chunk.batches).unwrap_or_default().max(self.range.start);
+                    return Ok(Some(chunk));
+                }
+                Ok(None) => self.range.start = self.range.start.max(*end),
+                // If retention deleted the records, the brokers report it.
+                Err(error) => self.source.warn(self.range.partition, &error),
+            }
+            self.stored = None;
+        }
+        if self.range.start >= self.range.end {
+            return Ok(None);
+        }
+        match &mut self.brokers {
+            Some(cursor) => cursor.next(),
+            None => self.brokers.insert(self.source.brokers.open(self.range, self.read_committed)?).next(),
+        }
+    }
+}

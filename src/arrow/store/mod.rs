@@ -1,0 +1,135 @@
+//! Topics in a store as the source of a scan: no broker gets a request.
+//!
+//! Segments that a scan does not need are never opened, because the state has their offsets and times. `cursor` reads the
+//! others.
+//!
+//! The calls block, so they must not be made on the runtime's own threads.
+
+mod cursor;
+pub mod joined;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_tiered::files::{Files, StoreError};
+use strandline_tiered::object::Tail;
+use strandline_tiered::remote_log::{RemoteLog, SegmentReader};
+use strandline_tiered::state::{RemoteSegment, RemoteState};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use crate::ScanError;
+use crate::source::{Cursor, PartitionRange, Source};
+use cursor::StoreCursor;
+
+/// A topic in a store.
+#[derive(Clone)]
+pub struct StoreSource {
+    files: Files,
+    runtime: Handle,
+    topic: Arc<str>,
+    topic_id: Uuid,
+    partitions: Arc<BTreeMap<i32, RemoteState>>,
+    /// The parts after the batches that were read, by object.
+    tails: Arc<Mutex<HashMap<String, Arc<Tail>>>>,
+}
+
+impl fmt::Debug for StoreSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreSource").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}
+
+impl StoreSource {
+    /// Creates the source from the states of a topic's partitions. Requests are sent on `runtime`.
+    pub fn new(
+        files: Files,
+        runtime: Handle,
+        topic: &str,
+        topic_id: Uuid,
+        partitions: BTreeMap<i32, RemoteState>,
+    ) -> StoreSource {
+        let (partitions, tails) = (Arc::new(partitions), Arc::default());
+        StoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
+    }
+
+    /// Returns the states of its partitions.
+    pub fn partitions(&self) -> &BTreeMap<i32, RemoteState> {
+        &self.partitions
+    }
+
+    fn failed(&self, partition: i32, error: &StoreError) -> ScanError {
+        let name = TopicPartition::new(&*self.topic, partition);
+        match error.is_missing() {
+            true => ScanError::Removed { partition: name },
+            false => ScanError::Store(format!("{name}: {error}")),
+        }
+    }
+}
+
+impl SegmentReader for StoreSource {
+    fn bytes<'a>(&'a self, segment: &'a RemoteSegment, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        self.files.bytes(segment, range)
+    }
+
+    fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<Tail>, StoreError>> {
+        Box::pin(async move {
+            if let Some(known) = self.tails.lock().get(&segment.object) {
+                return Ok(known.clone());
+            }
+            let tail = Arc::new(self.files.tail(segment).await?);
+            self.tails.lock().insert(segment.object.clone(), tail.clone());
+            Ok(tail)
+        })
+    }
+}
+
+impl Source for StoreSource {
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    fn topic_id(&self) -> Uuid {
+        self.topic_id
+    }
+
+    fn bounds(&self, _: bool) -> Result<Vec<PartitionRange>, ScanError> {
+        // Only records whose transactions are complete are copied.
+        let range = |(partition, state): (&i32, &RemoteState)| {
+            let end = state.end().unwrap_or(state.log_start);
+            PartitionRange { partition: *partition, start: state.log_start.min(end), end }
+        };
+        Ok(self.partitions.iter().map(range).collect())
+    }
+
+    fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
+        let look_up = |partition: &i32| {
+            let (this, partition) = (self.clone(), *partition);
+            self.runtime.spawn(async move {
+                let Some(state) = this.partitions.get(&partition) else { return Ok((partition, None)) };
+                let found = RemoteLog { state, reader: &this }.find_time(timestamp).await;
+                found.map(|found| (partition, found)).map_err(|error| this.failed(partition, &error))
+            })
+        };
+        let looking: Vec<JoinHandle<_>> = partitions.iter().map(look_up).collect();
+        let mut offsets = BTreeMap::new();
+        for found in looking {
+            let (partition, found) =
+                self.runtime.block_on(found).map_err(|error| ScanError::Store(error.to_string()))??;
+            offsets.extend(found.map(|found| (partition, found.offset)));
+        }
+        Ok(offsets)
+    }
+
+    fn open(&self, range: PartitionRange, read_committed: bool) -> Result<Box<dyn Cursor>, ScanError> {
+        Ok(Box::new(StoreCursor::new(self.clone(), range, read_committed)))
+    }
+}

@@ -1,0 +1,127 @@
+//! Scans of segments in a store in memory.
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use object_store::ObjectStoreExt;
+use object_store::path::Path;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_record::control::EndTxnMarker;
+use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+use strandline_store::Store;
+use strandline_tiered::PartitionName;
+use strandline_tiered::object::SegmentObject;
+use tokio::runtime::Runtime;
+
+use super::*;
+use crate::scan::{Position, Scan, ScanOptions};
+
+const NOW: i64 = 1_700_000_000_000;
+
+fn log(segment_bytes: u64) -> Log {
+    let options = LogOptions {
+        partition: TopicPartition::new("flights", 0),
+        dir: "/flights-0".into(),
+        config: LogConfig { segment_bytes, max_message_bytes: 16 << 20, ..LogConfig::default() },
+        handles: Handles::new(Arc::new(MemoryFs::new()), 64),
+        recovery_point: 0,
+        log_start_offset: 0,
+        cleaned_to: 0,
+        clean: false,
+        now: NOW,
+    };
+    Log::open(options).unwrap().0
+}
+
+fn append(log: &mut Log, size: usize, options: BatchOptions) {
+    let mut builder = BatchBuilder::new(options);
+    builder.append(NOW, None, Some(&vec![b'x'; size]), std::iter::empty());
+    log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
+}
+
+/// Copies the closed segments up to an offset to a store, and returns the topic there.
+fn copied(log: &Log, end: Offset, runtime: &Runtime) -> StoreSource {
+    let files = Files::new(Store::open("memory://", &Default::default()).unwrap());
+    let name = PartitionName { cluster_id: "c".into(), topic: "flights".into(), topic_id: Uuid::ZERO, partition: 0 };
+    let mut state = RemoteState::default();
+    while state.end().unwrap_or(0) < end {
+        let closed = log.copy_job(state.end().unwrap_or(0)).unwrap().read().unwrap();
+        let object = SegmentObject::new(name.segment(closed.start, closed.end, 0), &closed).unwrap();
+        runtime.block_on(files.upload(&object, |_| std::future::ready(()))).unwrap();
+        state.segments.push(object.segment);
+    }
+    state.end_at(end);
+    StoreSource::new(files, runtime.handle().clone(), "flights", Uuid::ZERO, BTreeMap::from([(0, state)]))
+}
+
+fn offsets(source: &StoreSource, read_committed: bool) -> Vec<Offset> {
+    let scan = Scan::new(Arc::new(source.clone()), ScanOptions { read_committed, ..ScanOptions::default() }).unwrap();
+    let batches = scan.reader().map(Result::unwrap);
+    let offsets = |batch: arrow_array::RecordBatch| {
+        batch.column_by_name("offset").unwrap().as_primitive::<Int64Type>().values().to_vec()
+    };
+    batches.flat_map(offsets).collect()
+}
+
+#[test]
+fn aborted_records_are_left_out_before_their_marker_is_copied() {
+    // Each batch has a segment of its own.
+    let (mut log, runtime) = (log(300), Runtime::new().unwrap());
+    let producer = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
+    append(&mut log, 150, BatchOptions::default());
+    append(&mut log, 150, BatchOptions { producer, transactional: true, ..BatchOptions::default() });
+    let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
+    append(&mut log, 150, BatchOptions::default());
+    log.append(marker.build(NOW, 7, 0).unwrap(), 0, Origin::Coordinator, NOW).unwrap();
+    append(&mut log, 150, BatchOptions::default());
+    let source = copied(&log, 3, &runtime);
+    assert_eq!([offsets(&source, true), offsets(&source, false)], [vec![0, 2], vec![0, 1, 2]]);
+}
+
+#[test]
+fn records_after_the_end_of_a_shortened_segment_are_left_out() {
+    let (mut log, runtime) = (log(15 << 20), Runtime::new().unwrap());
+    (0..6).for_each(|_| append(&mut log, 3 << 20, BatchOptions::default()));
+    // The third batch is in two parts.
+    for end in [1, 2, 3, 4] {
+        assert_eq!(offsets(&copied(&log, end, &runtime), true), (0..end).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
+    let (mut log, runtime) = (log(1_000), Runtime::new().unwrap());
+    (0..9).for_each(|_| append(&mut log, 150, BatchOptions::default()));
+    let source = copied(&log, 8, &runtime);
+    let segment = &source.partitions[&0].segments[0];
+    let (objects, path) = (source.files.store().objects(), Path::from(&*segment.object));
+    let whole = runtime.block_on(async { objects.get(&path).await?.bytes().await }).unwrap();
+    // Each byte of the batches, except for the leader epochs, which no row has.
+    let size = segment.bytes as usize / 4;
+    for at in (0..4 * size).filter(|at| !(12..16).contains(&(at % size))) {
+        let mut damaged = whole.to_vec();
+        damaged[at] ^= 0x10;
+        runtime.block_on(objects.put(&path, damaged.into())).unwrap();
+        let scan = Scan::new(Arc::new(source.clone()), ScanOptions::default()).unwrap();
+        let error = scan.reader().find_map(Result::err).unwrap_or_else(|| panic!("no error for byte {at}"));
+        assert!(error.to_string().contains(&segment.object), "byte {at}: {error}");
+    }
+}
+
+#[test]
+fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
+    let (mut log, runtime) = (log(30 << 20), Runtime::new().unwrap());
+    (0..31).for_each(|_| append(&mut log, 1 << 20, BatchOptions::default()));
+    let source = copied(&log, 29, &runtime);
+    for (start, end) in [(0, 1), (12, 15), (28, 29)] {
+        let mut cursor = StoreCursor::new(source.clone(), PartitionRange { partition: 0, start, end }, true);
+        cursor.request().unwrap();
+        let requested: usize =
+            cursor.requests.drain(..).map(|part| runtime.block_on(part.bytes).unwrap().unwrap().len()).sum();
+        assert!(requested >> 20 <= (end - start + 1) as usize, "{requested} bytes for offsets {start} to {end}");
+        let options =
+            ScanOptions { start: Position::Offset(start), end: Position::Offset(end), ..ScanOptions::default() };
+        let batches = Scan::new(Arc::new(source.clone()), options).unwrap().reader();
+        assert_eq!(batches.map(|batch| batch.unwrap().num_rows() as Offset).sum::<Offset>(), end - start);
+    }
+}

@@ -1,0 +1,101 @@
+//! The boundary between a broker and the service that writes its topics as Iceberg tables.
+//!
+//! The service needs Arrow, Parquet and a client, which the broker does not. So the code that starts a broker passes a
+//! [`TableProvider`], and the service sees the broker only through a [`BrokerHandle`].
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use strandline_common::ids::{Offset, Uuid};
+use strandline_common::metrics::samples::Samples;
+use strandline_common::principal::Principal;
+use strandline_config::Values;
+use strandline_connection::Doors;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::Operation;
+use strandline_replica::Partition;
+use strandline_store::Store;
+
+use crate::Node;
+use crate::access::Access;
+use crate::access::authorizer::Resource;
+use crate::partitions::Partitions;
+use crate::peers::other_brokers::OtherBrokers;
+
+/// The service that writes tables, as a broker uses it.
+pub trait TableService: Any + Debug + Send + Sync {
+    /// Starts its tasks, which end with the broker.
+    fn start(self: Arc<Self>);
+
+    /// Returns the lag of a topic's table in milliseconds; `None` if this broker does not commit it.
+    fn lag_ms(&self, topic: Uuid) -> Option<i64>;
+
+    /// Adds the lags of the tables.
+    fn add_metrics(&self, samples: &mut Samples);
+}
+
+/// Creates the [`TableService`] of a broker. The error of each function is a sentence with the config key.
+#[derive(Debug, Clone, Copy)]
+pub struct TableProvider {
+    /// Checks the configs of catalogs, at the start and before they change.
+    pub check: fn(&Values) -> Result<(), String>,
+    /// Creates the service, before the log cleaner runs for the first time.
+    pub create: fn(BrokerHandle, Option<Store>) -> Result<Arc<dyn TableService>, String>,
+}
+
+/// What a [`TableService`] may use of its broker.
+#[derive(Debug)]
+pub struct BrokerHandle {
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) others: Arc<OtherBrokers>,
+    pub(crate) access: Arc<Access>,
+}
+
+impl BrokerHandle {
+    /// Returns the node: its identity, configs, clock and shutdown signal.
+    pub fn node(&self) -> &Arc<Node> {
+        &self.partitions.node
+    }
+
+    /// Waits until the broker has joined its cluster. Returns false if it stops before.
+    pub async fn until_joined(&self) -> bool {
+        self.partitions.metadata.until_joined().await.is_ok()
+    }
+
+    /// Reads the cluster's metadata.
+    pub fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
+        self.partitions.metadata.read(read)
+    }
+
+    /// Returns this broker's replica of a partition.
+    ///
+    /// # Errors
+    /// Those of [`Broker::open_partition`](crate::Broker::open_partition).
+    pub async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+        self.partitions.find(topic, index).await
+    }
+
+    /// Makes the log cleaner compact each partition only below the offset that `limit` returns for it.
+    pub fn limit_cleaning(&self, limit: impl Fn(&Partition) -> Offset + Send + Sync + 'static) {
+        self.partitions.replicas.limit_cleaning(Box::new(limit));
+    }
+
+    /// Returns whether the ACLs allow a client an operation on a topic.
+    pub fn allows(&self, client: (&Principal, IpAddr), operation: Operation, topic: &str) -> bool {
+        let authorizer = self.access.authorizer.as_ref();
+        authorizer.is_none_or(|authorizer| authorizer.allows(client, operation, Resource::topic(topic)))
+    }
+
+    /// Returns what opens connections to the other brokers.
+    pub fn doors(&self) -> &Doors {
+        self.others.doors()
+    }
+
+    /// Returns the address of this broker's listener for other brokers.
+    pub fn address(&self) -> Option<(String, u16)> {
+        self.others.address_of(self.node().id)
+    }
+}

@@ -1,0 +1,202 @@
+//! The keys of brokers, topics and clients. Each is defined once.
+//!
+//! | file | content |
+//! |---|---|
+//! | [`key`] | the definition of a key: [`key::Key`], its row [`key::KeyDef`], and the macro for tables |
+//! | [`value`] | converts text to a checked value, and to the Rust type of its key |
+//! | [`topic`], [`group`], [`share`], [`streams`], [`broker`], [`client`], [`client_metrics`], [`security`] | the tables of keys; [`broker_rest`] has Kafka's keys that are not supported yet |
+//! | [`names`] | the names that other clients have for the same keys |
+//! | [`adopt`] | the settings that people bring to a client: which count, which are for other programs |
+//! | [`values`] | a checked configuration: the given values over the defaults, each with its source |
+//! | [`stored`] | configs from the metadata log, without invalid entries |
+//! | [`alter`] | the operations of AlterConfigs: set, delete, append, subtract |
+//! | [`rules`] | rules that involve several keys |
+//! | [`listener`] | `NAME://host:port` |
+//! | [`of_listener`] | the keys of single listeners |
+//! | [`properties`] | server.properties |
+//! | [`docs`] | the tables as Markdown |
+//!
+//! Code reads a value with the key's constant, which determines the type:
+//!
+//! ```
+//! use std::sync::Arc;
+//! use strandline_config::{broker, topic, Values};
+//!
+//! let (broker, _notices) = Values::broker([("log.retention.hours", "1")]).unwrap();
+//! let flights = Values::topic("flights", Arc::new(broker), [("segment.bytes", "2097152")]).unwrap();
+//! assert_eq!(flights.get(topic::SEGMENT_BYTES), 2_097_152);
+//! assert_eq!(flights.get(topic::RETENTION_MS), 3_600_000);
+//! ```
+//!
+//! Every key of Kafka 4.3 is known. A key that is not supported is refused with an error if its value differs from the
+//! default. A key without effect here is accepted, and the reason is reported. This module does not depend on the code
+//! that reads the values.
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
+pub mod adopt;
+pub mod alter;
+pub mod broker;
+pub mod broker_rest;
+pub mod client;
+pub mod client_metrics;
+pub mod docs;
+pub mod error;
+pub mod group;
+pub mod key;
+pub mod listener;
+pub mod names;
+pub mod of_listener;
+pub mod properties;
+pub mod rules;
+pub mod security;
+pub mod share;
+pub mod stored;
+pub mod streams;
+pub mod tiered;
+pub mod topic;
+pub mod value;
+pub mod values;
+
+pub use error::{ConfigError, Owner};
+pub use key::{ConfigType, Key, KeyDef, Scope};
+pub use value::split_list;
+pub use values::{Described, Source, Values, shown};
+
+/// Returns the tables of a scope. Those of producers, consumers and admin clients begin with the keys of all clients.
+fn tables(scope: Scope) -> &'static [&'static [&'static KeyDef]] {
+    static TABLES: OnceLock<HashMap<Scope, Vec<&'static [&'static KeyDef]>>> = OnceLock::new();
+    let tables = TABLES.get_or_init(|| {
+        let every = [client::TABLE, client::REST, security::CLIENT_TABLE, security::CLIENT_REST];
+        let with = |own: [&'static [&'static KeyDef]; 2]| every.into_iter().chain(own).collect();
+        HashMap::from([
+            (
+                Scope::Broker,
+                vec![
+                    broker::TABLE,
+                    broker_rest::TABLE,
+                    share::BROKER,
+                    streams::BROKER,
+                    security::BROKER_TABLE,
+                    security::BROKER_SHARED,
+                    security::BROKER_REST,
+                ],
+            ),
+            (Scope::Topic, vec![topic::TABLE]),
+            (Scope::Group, vec![group::TABLE, share::GROUP, streams::GROUP]),
+            (Scope::ClientMetrics, vec![client_metrics::TABLE]),
+            (Scope::Client, every.to_vec()),
+            (Scope::Producer, with([client::producer::TABLE, client::producer::REST])),
+            (Scope::Consumer, with([client::consumer::TABLE, client::consumer::REST])),
+            (Scope::Admin, with([client::admin::TABLE, client::admin::REST])),
+        ])
+    });
+    tables.get(&scope).map_or(&[], Vec::as_slice)
+}
+
+/// Returns all keys of a scope, in the order of the tables.
+pub fn all(scope: Scope) -> impl Iterator<Item = &'static KeyDef> {
+    tables(scope).iter().flat_map(|table| table.iter().copied())
+}
+
+/// Returns the key with this name.
+pub fn find(scope: Scope, name: &str) -> Option<&'static KeyDef> {
+    static INDEX: OnceLock<HashMap<(Scope, &'static str), &'static KeyDef>> = OnceLock::new();
+    let index = INDEX.get_or_init(|| {
+        let own = [Scope::Broker, Scope::Topic, Scope::Group, Scope::ClientMetrics];
+        let scopes = own.into_iter().chain([Scope::Client, Scope::Producer, Scope::Consumer, Scope::Admin]);
+        let mut index: HashMap<_, _> =
+            scopes.flat_map(|scope| all(scope).map(move |def| ((scope, def.name), def))).collect();
+        for scope in [Scope::Client, Scope::Producer, Scope::Consumer, Scope::Admin] {
+            for (other, key) in names::others() {
+                if let Some(def) = index.get(&(scope, key)).copied() {
+                    index.insert((scope, other), def);
+                }
+            }
+        }
+        index
+    });
+    // The index has 'static names. A look-up with a borrowed name works, because the map is covariant in its key.
+    let index: &HashMap<(Scope, &str), &'static KeyDef> = index;
+    index.get(&(scope, name)).copied()
+}
+
+/// Returns the most similar known key, if one is similar enough.
+pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
+    // Names are short. The limit keeps a hostile name from using much time.
+    if name.len() > 200 {
+        return None;
+    }
+    let dotted = name.to_ascii_lowercase().replace(['_', '-'], ".");
+    // Names whose lengths differ that much need not be compared. A hostile request may contain many names.
+    let might_be = |near: &str| dotted.len().abs_diff(near.len()) <= near.len() / 3 || !dotted.is_ascii();
+    all(scope)
+        .filter(|def| might_be(def.name))
+        .map(|def| (edits(&dotted, def.name), def.name))
+        .min()
+        .filter(|(edits, near)| *edits <= near.len() / 3)
+        .map(|(_, near)| near)
+}
+
+/// Returns the known key that was most likely meant: at most two characters differ.
+pub fn misspelt(scope: Scope, name: &str) -> Option<&'static str> {
+    let near = nearest(scope, name)?;
+    (edits(&name.to_ascii_lowercase().replace(['_', '-'], "."), near) <= 2).then_some(near)
+}
+
+/// Returns whether a broker key is neither Kafka's nor a misspelled key of Kafka's. It may belong to a plug-in, another
+/// vendor or an older Kafka.
+pub fn is_foreign(scope: Scope, name: &str) -> bool {
+    let is_known =
+        || find(scope, name).is_some() || is_internal(scope, name) || of_listener::is_of_listener(scope, name);
+    scope == Scope::Broker && !is_known() && misspelt(scope, name).is_none()
+}
+
+/// Returns whether Apache Kafka reserves a broker key for its own tests. Such a key is accepted without effect.
+fn is_internal(scope: Scope, name: &str) -> bool {
+    scope == Scope::Broker && INTERNAL.contains(&name)
+}
+
+/// The broker keys that Apache Kafka 4.3 marks as internal.
+const INTERNAL: &[&str] = &[
+    "controller.performance.always.log.threshold.ms",
+    "controller.performance.sample.period.ms",
+    "group.consumer.regex.refresh.interval.ms",
+    "group.share.initialize.retry.interval.ms",
+    "group.share.persister.class.name",
+    "internal.metadata.delete.delay.millis",
+    "internal.metadata.log.segment.bytes",
+    "internal.metadata.max.batch.size.in.bytes",
+    "log.initial.task.delay.ms",
+    "producer.id.expiration.check.interval.ms",
+    "remote.log.index.file.cache.ttl.ms",
+    "remote.log.manager.task.retry.backoff.max.ms",
+    "remote.log.manager.task.retry.backoff.ms",
+    "remote.log.manager.task.retry.jitter",
+    "server.max.startup.time.ms",
+    "share.coordinator.cold.partition.snapshot.interval.ms",
+    "share.coordinator.state.topic.prune.interval.ms",
+    "unclean.leader.election.interval.ms",
+    "unstable.api.versions.enable",
+    "unstable.feature.versions.enable",
+];
+
+/// Returns how many characters must be inserted, deleted or replaced to turn one text into the other.
+pub fn edits(left: &str, right: &str) -> usize {
+    let right: Vec<char> = right.chars().collect();
+    let mut row: Vec<usize> = (0..=right.len()).collect();
+    for (above, a) in left.chars().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = above + 1;
+        for (index, b) in right.iter().enumerate() {
+            let changed = diagonal + usize::from(a != *b);
+            diagonal = row[index + 1];
+            row[index + 1] = changed.min(row[index] + 1).min(diagonal + 1);
+        }
+    }
+    row[right.len()]
+}
+
+#[cfg(test)]
+mod tests;

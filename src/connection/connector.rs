@@ -1,0 +1,34 @@
+//! What a connection needs from outside: a transport, a clock and a runtime.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use strandline_common::clock::SharedClock;
+use strandline_common::transport::SharedTransport;
+use strandline_security::Security;
+use strandline_security::token::TokenSource;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// The transport, clock and runtime that a client uses, and the protection of its connections.
+#[derive(Debug, Clone)]
+pub struct Doors {
+    /// Opens connections.
+    pub transport: SharedTransport,
+    /// The current time, and timers.
+    pub clock: SharedClock,
+    /// Runs the client's tasks.
+    pub runtime: Handle,
+    /// Provides the tokens for logins by OAUTHBEARER, if the program does so.
+    pub tokens: Option<Arc<dyn TokenSource>>,
+    /// How connections are protected. A client reads it from its configuration.
+    pub security: Security,
+}
+
+impl Doors {
+    /// Starts a task of the client.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        // Boxed, because the runtime's code for a task is compiled for each type of future.
+        self.runtime.spawn(task.boxed())
+    }
+}

@@ -1,0 +1,293 @@
+//! The errors of a request to a cluster.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_config::ConfigError;
+use strandline_protocol::{ApiKey, DecodeError, EncodeError, ErrorCode};
+use strandline_record::BatchError;
+
+/// Returns the broker's message, unless it only repeats the error's own text.
+fn besides(code: ErrorCode, message: Option<&str>) -> String {
+    message.filter(|text| *text != code.message()).map(|text| format!(" ({text})")).unwrap_or_default()
+}
+
+/// Returns the offsets of lost records as text.
+pub fn lost(end: Offset, position: Offset) -> String {
+    match end {
+        ..0 => format!("up to offset {}", position - 1),
+        _ => format!("from offset {end} to {}", position - 1),
+    }
+}
+
+/// Returns the reason for a timeout, as the end of its sentence.
+fn reason(cause: Option<&str>) -> String {
+    cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+}
+
+/// An error of a client.
+///
+/// Cloning is cheap, because all records of a batch may get the same error.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ClientError {
+    /// A broker answered with an error.
+    #[error("{context}: {code}{}", besides(*code, message.as_deref()))]
+    Kafka {
+        /// Kafka's error.
+        code: ErrorCode,
+        /// The request and its subject.
+        context: Arc<str>,
+        /// The broker's message.
+        message: Option<Arc<str>>,
+    },
+    /// A timeout.
+    #[error("{what} took longer than {} ms{}", after.as_millis(), reason(cause.as_deref()))]
+    Timeout {
+        /// The action that timed out.
+        what: Arc<str>,
+        /// The time limit.
+        after: Duration,
+        /// Why the attempts in that time failed, if one did.
+        cause: Option<Arc<str>>,
+    },
+    /// The connection could not be opened, or was closed.
+    #[error("no connection to {address}: {cause}")]
+    Disconnected {
+        /// `host:port`, or a description if it is not known.
+        address: Arc<str>,
+        /// The system's error, if the connection could not be opened.
+        kind: Option<io::ErrorKind>,
+        /// The reason.
+        cause: Arc<str>,
+    },
+    /// TLS with the broker is not possible, and will not be before something is changed.
+    #[error("no TLS connection to {address}: {cause}")]
+    Tls {
+        /// `host:port`
+        address: Arc<str>,
+        /// The problem, and what to change.
+        cause: Arc<str>,
+    },
+    /// The broker and this client have no common version of an API.
+    #[error("{address} supports {api} in versions {broker}, and this client in {client}")]
+    UnsupportedVersion {
+        /// The broker.
+        address: Arc<str>,
+        /// The API.
+        api: ApiKey,
+        /// The broker's versions; "none" if it does not know the API.
+        broker: String,
+        /// The client's versions.
+        client: String,
+    },
+    /// A response cannot be decoded.
+    #[error("could not decode the response from {address}: {cause}")]
+    Response {
+        /// The broker.
+        address: Arc<str>,
+        /// The reason.
+        cause: DecodeError,
+    },
+    /// A request cannot be encoded in the broker's version.
+    #[error("could not encode the request: {0}")]
+    Request(#[from] EncodeError),
+    /// A fetched batch is invalid.
+    #[error("{partition}: {cause}")]
+    Batch {
+        /// Its partition.
+        partition: TopicPartition,
+        /// The reason.
+        cause: BatchError,
+    },
+    /// An invalid configuration.
+    #[error(transparent)]
+    Config(Arc<ConfigError>),
+    /// An invalid argument or state; the text says what is valid.
+    #[error("{0}")]
+    Invalid(Arc<str>),
+    /// There is no committed offset (or it is gone), and `auto.offset.reset` is `none`.
+    #[error("no offset to start from for {0}: commit one, seek, or set auto.offset.reset")]
+    NoOffset(TopicPartition),
+    /// Records that were read are no longer in the log, and `auto.offset.reset` is `none`.
+    #[error(
+        "{partition} lost records that this consumer has read, {}: its leader was elected from outside the in-sync \
+         replicas. Seek to go on, or set auto.offset.reset",
+        lost(*end, *position)
+    )]
+    Truncated {
+        /// The partition.
+        partition: TopicPartition,
+        /// The first offset that was lost; -1 if the leader does not know.
+        end: Offset,
+        /// The consumer's position: the offset after the last record that it has read.
+        position: Offset,
+    },
+    /// `buffer.memory` was used up for `max.block.ms`.
+    #[error("buffer.memory ({limit} bytes) has been full for {} ms (max.block.ms)", after.as_millis())]
+    BufferFull {
+        /// `buffer.memory`, in bytes.
+        limit: usize,
+        /// How long the producer waited.
+        after: Duration,
+    },
+    /// The producer, consumer or client was closed.
+    #[error("the {0} is closed")]
+    Closed(&'static str),
+}
+
+/// A result of the client modules.
+pub type Result<T> = std::result::Result<T, ClientError>;
+
+impl ClientError {
+    /// Creates an error from a broker's error code.
+    pub fn kafka(code: ErrorCode, context: impl Into<Arc<str>>) -> ClientError {
+        ClientError::Kafka { code, context: context.into(), message: None }
+    }
+
+    /// Creates an error from a broker's error code and message.
+    pub fn with_message(code: ErrorCode, context: impl Into<Arc<str>>, message: Option<&str>) -> ClientError {
+        ClientError::Kafka { code, context: context.into(), message: message.map(Into::into) }
+    }
+
+    /// Creates the error of a user who may write to none of these topics.
+    pub fn may_not_write(user: Option<&str>, topics: &[Arc<str>]) -> ClientError {
+        let topics = topics.iter().map(|topic| &**topic).collect::<Vec<_>>().join(", ");
+        let user = user.map_or_else(|| "a client without login".to_owned(), |user| format!("user {user}"));
+        let (code, sentence) = (ErrorCode::TOPIC_AUTHORIZATION_FAILED, format!("{user} needs WRITE on {topics}"));
+        ClientError::with_message(code, format!("topic {topics}"), Some(&sentence))
+    }
+
+    /// Creates the error of a connection that has ended.
+    pub fn disconnected(address: &Arc<str>, cause: impl Into<Arc<str>>) -> ClientError {
+        ClientError::Disconnected { address: address.clone(), kind: None, cause: cause.into() }
+    }
+
+    /// Creates the error of an action that took too long.
+    pub fn timeout(what: impl Into<Arc<str>>, after: Duration) -> ClientError {
+        ClientError::Timeout { what: what.into(), after, cause: None }
+    }
+
+    /// Adds the reason for failed attempts to a timeout. Other errors, and timeouts with a reason, are unchanged.
+    pub fn because(mut self, error: Option<ClientError>) -> ClientError {
+        if let (ClientError::Timeout { cause: cause @ None, .. }, Some(error)) = (&mut self, error) {
+            *cause = Some(error.to_string().into());
+        }
+        self
+    }
+
+    /// Converts the error of a handshake that the broker ended to a lasting one, for a broker that was never reached: it
+    /// is likely that its port expects no TLS.
+    pub fn at_first_contact(self) -> ClientError {
+        match self {
+            ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause } => {
+                ClientError::Tls { address, cause }
+            }
+            other => other,
+        }
+    }
+
+    /// Adds the origin of the address to a connection error.
+    pub fn with(mut self, origin: &str) -> ClientError {
+        match &mut self {
+            ClientError::Disconnected { cause: text, .. }
+            | ClientError::Tls { cause: text, .. }
+            | ClientError::Timeout { what: text, .. } => {
+                *text = format!("{text}{origin}").into();
+            }
+            _ => {}
+        }
+        self
+    }
+
+    /// Returns whether the cluster says that the topic does not exist.
+    pub fn is_missing_topic(&self) -> bool {
+        matches!(self.code(), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID))
+    }
+
+    /// Returns the error of a call that cannot work: `what` says why.
+    pub fn invalid(what: impl Into<Arc<str>>) -> ClientError {
+        ClientError::Invalid(what.into())
+    }
+
+    /// Returns Kafka's error code, if a broker returned one.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            ClientError::Kafka { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the broker refused the login, or TLS is not possible.
+    pub fn is_refusal(&self) -> bool {
+        let codes = [
+            ErrorCode::SASL_AUTHENTICATION_FAILED,
+            ErrorCode::UNSUPPORTED_SASL_MECHANISM,
+            ErrorCode::ILLEGAL_SASL_STATE,
+        ];
+        matches!(self, ClientError::Tls { .. }) || self.code().is_some_and(|code| codes.contains(&code))
+    }
+
+    /// Returns whether the same request may succeed later.
+    pub fn retriable(&self) -> bool {
+        match self {
+            ClientError::Kafka { code, .. } => code.retriable(),
+            ClientError::Timeout { .. } | ClientError::Disconnected { .. } | ClientError::BufferFull { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Returns whether the error suggests stale metadata: another broker may be the right one.
+    pub fn wants_metadata(&self) -> bool {
+        match self {
+            ClientError::Kafka { code, .. } => matches!(
+                *code,
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+                    | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                    | ErrorCode::UNKNOWN_TOPIC_ID
+                    | ErrorCode::INCONSISTENT_TOPIC_ID
+                    | ErrorCode::LEADER_NOT_AVAILABLE
+                    | ErrorCode::FENCED_LEADER_EPOCH
+                    | ErrorCode::UNKNOWN_LEADER_EPOCH
+                    | ErrorCode::REPLICA_NOT_AVAILABLE
+                    | ErrorCode::LISTENER_NOT_FOUND
+                    | ErrorCode::KAFKA_STORAGE_ERROR
+                    | ErrorCode::OFFSET_NOT_AVAILABLE
+                    // An isolated leader gets no response from its followers, and does not know that another broker
+                    // leads.
+                    | ErrorCode::REQUEST_TIMED_OUT
+            ),
+            ClientError::Disconnected { .. } | ClientError::Timeout { .. } => true,
+            _ => false,
+        }
+    }
+}
+
+impl From<ConfigError> for ClientError {
+    fn from(error: ConfigError) -> ClientError {
+        ClientError::Config(Arc::new(error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_names_the_reason_of_the_last_failure() {
+        let refused = ClientError::disconnected(&"a:1".into(), "refused");
+        let error = ClientError::timeout("the call", Duration::from_secs(1)).because(Some(refused.clone()));
+        assert_eq!(error.to_string(), "the call took longer than 1000 ms: no connection to a:1: refused");
+        assert_eq!(refused.clone().because(Some(error)).to_string(), refused.to_string());
+    }
+
+    #[test]
+    fn a_repeated_broker_message_is_printed_once() {
+        let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+        let shown =
+            |message: &str| ClientError::Kafka { code, context: "t".into(), message: Some(message.into()) }.to_string();
+        assert_eq!(shown(code.message()), format!("t: {code}"));
+        assert_eq!(shown("it is gone"), format!("t: {code} (it is gone)"));
+    }
+}

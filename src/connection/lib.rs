@@ -1,0 +1,561 @@
+//! One connection to one broker: requests are sent as they come, and responses arrive in the same order.
+//!
+//! One task owns the stream. It writes the requests from a queue and reads responses. Each response belongs to the
+//! oldest request without one. A caller may give up at any time; its response is then read and dropped. If the stream
+//! ends, or a response is late, the whole connection is closed and every caller gets an error.
+//!
+//! The first request is ApiVersions. A broker that does not support its version answers in version 0 with its supported
+//! versions; the request is then repeated in one of these. Each later request uses the highest version that both sides
+//! support. If the client's configuration has TLS or a login, these come first (`login`).
+
+mod connector;
+mod error;
+mod login;
+mod probe;
+mod read;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+
+use std::collections::VecDeque;
+use std::io;
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strandline_common::transport::BoxStream;
+use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use strandline_protocol::{
+    AnyMessage, ApiKey, ErrorCode, Frame, Request, RequestHeader, Str, Versions, decode_response, encode_any_request,
+};
+use strandline_security::problem;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+pub use connector::Doors;
+pub use error::{ClientError, Result, lost};
+use login::{Renewal, renew};
+use read::{is_other_server, read};
+
+/// The configuration of a connection.
+#[derive(Debug, Clone)]
+pub struct ConnectionOptions {
+    /// `client.id`
+    pub client_id: Str,
+    /// `socket.connection.setup.timeout.ms`: how long the connection may take to open, before the first request.
+    pub connect_timeout: Duration,
+    /// `request.timeout.ms`
+    pub request_timeout: Duration,
+    /// `connections.max.idle.ms`; `None`: never closed.
+    pub max_idle: Option<Duration>,
+}
+
+/// A connection to one broker; it is closed when it is dropped.
+#[derive(Debug)]
+pub struct Connection {
+    shared: Arc<Shared>,
+    outgoing: mpsc::UnboundedSender<Outgoing>,
+    /// The requests that wait for the end of a login; `None` if there is no login in progress.
+    held: Mutex<Option<Vec<Outgoing>>>,
+    renewals: mpsc::UnboundedSender<Renewal>,
+    versions: OnceLock<Vec<(ApiKey, Versions)>>,
+    correlation: AtomicI32,
+    options: ConnectionOptions,
+    doors: Doors,
+}
+
+#[derive(Debug)]
+struct Shared {
+    address: Arc<str>,
+    closed: AtomicBool,
+    /// Whether the broker has answered a request other than ApiVersions,
+    is_useful: AtomicBool,
+    /// and whether it ended the connection.
+    is_cut: AtomicBool,
+    close: Notify,
+    /// Why it was closed.
+    cause: Mutex<Option<ClientError>>,
+    in_flight: AtomicUsize,
+    /// Milliseconds on the monotonic clock.
+    last_used: AtomicU64,
+    /// Until when no request is sent, because a quota is exceeded; in milliseconds on the monotonic clock.
+    muted_until: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Outgoing {
+    frame: Frame,
+    correlation: i32,
+    reply: Option<oneshot::Sender<Bytes>>,
+}
+
+type Waiting = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
+
+/// How far an attempt to connect has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Default)]
+pub enum Stage {
+    /// The connection is not accepted yet.
+    #[default]
+    Connecting,
+    /// The broker has accepted the connection, and the TLS handshake is in progress.
+    Handshaking,
+    /// There is no response to the first request yet.
+    Asking,
+    /// The login is in progress.
+    LoggingIn,
+}
+
+impl Stage {
+    /// Returns what a broker that does not answer at this stage does, and the likely reason.
+    pub fn silence(self) -> &'static str {
+        match self {
+            Stage::Connecting => "it has not answered yet",
+            Stage::Handshaking => {
+                "it accepts the connection and does not answer the TLS handshake: does its port expect TLS?"
+            }
+            Stage::LoggingIn => "it does not answer the login",
+            Stage::Asking => {
+                "it accepts the connection and does not answer: is it a Kafka broker, and does it expect TLS?"
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Connects to `host:port` and requests the broker's API versions. Every connection to a broker is opened here.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
+    /// for a broker that does not support ApiVersions.
+    pub async fn dial(doors: &Doors, host: &str, port: u16, options: ConnectionOptions) -> Result<Arc<Connection>> {
+        Connection::dial_watched(doors, host, port, options, &Mutex::default()).await
+    }
+
+    /// Like [`Connection::dial`]; `stage` says at any time how far the attempt has come.
+    ///
+    /// # Errors
+    /// The errors of [`Connection::dial`].
+    pub async fn dial_watched(
+        doors: &Doors,
+        host: &str,
+        port: u16,
+        options: ConnectionOptions,
+        stage: &Mutex<Stage>,
+    ) -> Result<Arc<Connection>> {
+        let address: Arc<str> = format!("{host}:{port}").into();
+        let within = options.connect_timeout;
+        let mut stream = tokio::select! {
+            stream = doors.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
+                address: address.clone(),
+                kind: Some(cause.kind()),
+                cause: cause.to_string().into(),
+            })?,
+            () = doors.clock.sleep(within) => {
+                return Err(ClientError::timeout(format!("connecting to {address}"), within));
+            }
+        };
+        if let Some(tls) = &doors.security.tls {
+            *stage.lock() = Stage::Handshaking;
+            let within = options.request_timeout;
+            stream = tokio::select! {
+                stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
+                () = doors.clock.sleep(within) => {
+                    return Err(ClientError::timeout(format!("the TLS handshake with {address}"), within));
+                }
+            };
+        }
+        *stage.lock() = Stage::Asking;
+        let connection = Connection::open(doors, stream, address, options).await?;
+        *stage.lock() = Stage::LoggingIn;
+        connection.log_in().await?;
+        Ok(connection)
+    }
+
+    /// Takes over a stream to `address` and requests the broker's API versions.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`], [`ClientError::Timeout`], or an error for a broker that does not support
+    /// ApiVersions.
+    async fn open(
+        doors: &Doors,
+        stream: BoxStream,
+        address: Arc<str>,
+        options: ConnectionOptions,
+    ) -> Result<Arc<Connection>> {
+        let (outgoing, queue) = mpsc::unbounded_channel();
+        let shared = Arc::new(Shared {
+            address,
+            closed: AtomicBool::new(false),
+            is_useful: AtomicBool::new(false),
+            is_cut: AtomicBool::new(false),
+            close: Notify::new(),
+            cause: Mutex::new(None),
+            in_flight: AtomicUsize::new(0),
+            last_used: AtomicU64::new(doors.clock.monotonic().as_millis() as u64),
+            muted_until: AtomicU64::new(0),
+        });
+        let (renewals, due) = mpsc::unbounded_channel();
+        doors.spawn(run(shared.clone(), stream, (queue, due), doors.clone(), options.clone()));
+        let connection = Connection {
+            shared,
+            outgoing,
+            held: Mutex::default(),
+            renewals,
+            versions: OnceLock::new(),
+            correlation: AtomicI32::new(0),
+            options,
+            doors: doors.clone(),
+        };
+        let versions = connection.negotiate().await?;
+        let _ = connection.versions.set(versions);
+        Ok(Arc::new(connection))
+    }
+
+    async fn negotiate(&self) -> Result<Vec<(ApiKey, Versions)>> {
+        let request = ApiVersionsRequest {
+            client_software_name: Str::from_static("strandline"),
+            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
+            ..Default::default()
+        };
+        let newest = ApiKey::ApiVersions.spec().served.max;
+        let (mut version, mut response) = (newest, self.api_versions(&request, newest).await?);
+        if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
+            let spoken = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
+            version = spoken.map_or(0, |api| api.max_version.min(newest)).max(0);
+            response = self.api_versions(&request, version).await?;
+        }
+        if response.error_code != ErrorCode::NONE {
+            let context = format!("ApiVersions {version} to {}", self.shared.address);
+            return Err(ClientError::kafka(response.error_code, context));
+        }
+        let versions = response
+            .api_keys
+            .iter()
+            .filter_map(|api| Some((ApiKey::from_i16(api.api_key)?, Versions::new(api.min_version, api.max_version))));
+        Ok(versions.collect())
+    }
+
+    async fn api_versions(&self, request: &ApiVersionsRequest, version: i16) -> Result<ApiVersionsResponse> {
+        let frame = self.exchange(request, version, self.options.request_timeout).await?;
+        // The error code follows the correlation id. If it is set, the response is in version 0.
+        let code = frame.get(4..6).map(|code| i16::from_be_bytes([code[0], code[1]]));
+        let refused = code == Some(ErrorCode::UNSUPPORTED_VERSION.code());
+        self.decode::<ApiVersionsRequest>(frame, if refused { 0 } else { version })
+    }
+
+    /// Returns `host:port`.
+    pub fn address(&self) -> &Arc<str> {
+        &self.shared.address
+    }
+
+    /// Returns whether the connection is closed.
+    pub fn is_closed(&self) -> bool {
+        self.shared.closed.load(Ordering::Acquire)
+    }
+
+    /// Closes the connection; callers that wait for a response get an error with `cause`.
+    pub fn close(&self, cause: &str) {
+        self.shared.fail(ClientError::disconnected(&self.shared.address, cause));
+    }
+
+    /// Returns until when no request is sent, because a quota is exceeded, on the monotonic clock.
+    pub fn muted_until(&self) -> Duration {
+        Duration::from_millis(self.shared.muted_until.load(Ordering::Relaxed))
+    }
+
+    /// Returns the number of requests without a response.
+    pub fn in_flight(&self) -> usize {
+        self.shared.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Returns the highest version of `api` that both sides support.
+    ///
+    /// # Errors
+    /// [`ClientError::UnsupportedVersion`] if there is none.
+    pub fn version(&self, api: ApiKey) -> Result<i16> {
+        let ours = api.spec().served;
+        let theirs = self.versions.get().and_then(|all| all.iter().find(|(known, _)| *known == api));
+        if let Some((_, theirs)) = theirs {
+            let version = ours.max.min(theirs.max);
+            if version >= ours.min && version >= theirs.min {
+                return Ok(version);
+            }
+        }
+        Err(ClientError::UnsupportedVersion {
+            address: self.shared.address.clone(),
+            api,
+            broker: theirs.map_or_else(|| "none".to_owned(), |(_, theirs)| theirs.to_string()),
+            client: ours.to_string(),
+        })
+    }
+
+    /// Like [`Connection::version`], but at most `most`.
+    ///
+    /// # Errors
+    /// The errors of [`Connection::version`].
+    pub fn version_up_to(&self, api: ApiKey, most: i16) -> Result<i16> {
+        Ok(self.version(api)?.min(most))
+    }
+
+    /// Sends a request in the highest version that both sides support, and waits for the response.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`], [`ClientError::Timeout`] (which closes the connection), or an encoding or
+    /// decoding error.
+    pub async fn call<R: Request>(&self, request: &R) -> Result<R::Response> {
+        self.call_at(request, self.version(R::KEY)?, self.options.request_timeout).await
+    }
+
+    /// Sends a request in `version`, and waits up to `timeout` for the response.
+    ///
+    /// # Errors
+    /// The errors of [`Connection::call`].
+    pub async fn call_at<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<R::Response> {
+        let frame = self.exchange(request, version, timeout).await?;
+        self.decode::<R>(frame, version)
+    }
+
+    /// Sends a request without a response (Produce with `acks` 0), and returns once it is queued.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`], or an encoding error.
+    pub fn send<R: Request>(&self, request: &R, version: i16) -> Result<()> {
+        self.post(request, version, None, false)
+    }
+
+    /// Queues a request and returns a handle for its response. Requests are sent in the order of these calls.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`], or an encoding error.
+    pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<Reply<R>> {
+        let (sender, receiver) = oneshot::channel();
+        self.post(request, version, Some(sender), false)?;
+        Ok(Reply { connection: self.clone(), receiver, version, request: PhantomData })
+    }
+
+    async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.post(request, version, Some(sender), false)?;
+        self.reply(R::KEY, receiver, timeout).await
+    }
+
+    /// Sends a request of a login, which other requests wait for.
+    async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
+        let (sender, receiver) = oneshot::channel();
+        self.post(request, version, Some(sender), true)?;
+        let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
+        self.decode::<R>(frame, version)
+    }
+
+    async fn reply(&self, api: ApiKey, mut receiver: oneshot::Receiver<Bytes>, timeout: Duration) -> Result<Bytes> {
+        let clock = &self.doors.clock;
+        let began = clock.monotonic();
+        let mut left = timeout;
+        loop {
+            tokio::select! {
+                biased;
+                reply = &mut receiver => {
+                    let reply = reply.map_err(|_| self.gone())?;
+                    self.shared.is_useful.fetch_or(api != ApiKey::ApiVersions, Ordering::Relaxed);
+                    return Ok(reply);
+                }
+                () = clock.sleep(left) => {}
+            }
+            // The time for which a quota keeps the connection still does not count.
+            left = (began.max(self.muted_until()) + timeout).saturating_sub(clock.monotonic());
+            if left.is_zero() {
+                break;
+            }
+        }
+        // Responses arrive in order, so all later responses are late too.
+        self.close(&format!("{api} took longer than {} ms", timeout.as_millis()));
+        Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
+    }
+
+    fn post<R: Request>(
+        &self,
+        request: &R,
+        version: i16,
+        reply: Option<oneshot::Sender<Bytes>>,
+        is_login: bool,
+    ) -> Result<()> {
+        self.post_any(R::KEY, request, version, reply, is_login)
+    }
+
+    fn post_any(
+        &self,
+        api_key: ApiKey,
+        request: &dyn AnyMessage,
+        api_version: i16,
+        reply: Option<oneshot::Sender<Bytes>>,
+        is_login: bool,
+    ) -> Result<()> {
+        if self.is_closed() {
+            return Err(self.gone());
+        }
+        let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) & i32::MAX;
+        let client_id = Some(self.options.client_id.clone());
+        let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
+        let frame = encode_any_request(&header, request)?;
+        self.shared.touch(&self.doors);
+        self.enqueue(Outgoing { frame, correlation, reply }, is_login)
+    }
+
+    fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {
+        let response = decode_response::<R>(frame, version);
+        let (_, mut response) =
+            response.map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
+        if version >= mutes_from(R::KEY) {
+            self.mute(&mut response, version);
+        }
+        Ok(response)
+    }
+
+    /// Sends nothing for the time that a response asks for.
+    fn mute(&self, response: &mut dyn Fields, version: i16) {
+        response.each_field(version, &mut |field| {
+            if let ("throttle_time_ms", Value::I32(millis)) = (field.name, field.value)
+                && *millis > 0
+            {
+                let until = self.doors.clock.monotonic() + Duration::from_millis(u64::from(millis.unsigned_abs()));
+                self.shared.muted_until.fetch_max(until.as_millis() as u64, Ordering::Relaxed);
+            }
+        });
+    }
+
+    fn gone(&self) -> ClientError {
+        let cause = self.shared.cause.lock().clone();
+        cause.unwrap_or_else(|| ClientError::disconnected(&self.shared.address, "it was closed"))
+    }
+}
+
+/// A response that has not arrived yet; see [`Connection::start`].
+#[derive(Debug)]
+pub struct Reply<R> {
+    connection: Arc<Connection>,
+    receiver: oneshot::Receiver<Bytes>,
+    version: i16,
+    request: PhantomData<fn() -> R>,
+}
+
+impl<R: Request> Reply<R> {
+    /// Waits up to `timeout` for the response.
+    ///
+    /// # Errors
+    /// The errors of [`Connection::call`].
+    pub async fn wait(self, timeout: Duration) -> Result<R::Response> {
+        let frame = self.connection.reply(R::KEY, self.receiver, timeout).await?;
+        self.connection.decode::<R>(frame, self.version)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close("the client closed it");
+    }
+}
+
+impl Shared {
+    fn fail(&self, cause: ClientError) {
+        self.cause.lock().get_or_insert(cause);
+        self.closed.store(true, Ordering::Release);
+        // Stores a permit, so that the task sees it even if it is not waiting now.
+        self.close.notify_one();
+    }
+
+    fn touch(&self, doors: &Doors) {
+        self.last_used.store(doors.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+    }
+}
+
+/// Returns the first version of an API in which the client keeps still for the throttle time (KIP-219). Before that, the
+/// broker delays its response.
+fn mutes_from(api: ApiKey) -> i16 {
+    match api {
+        ApiKey::Produce | ApiKey::Metadata => 6,
+        ApiKey::Fetch => 8,
+        ApiKey::ListOffsets | ApiKey::JoinGroup => 3,
+        _ => 0,
+    }
+}
+
+/// Returns the error for a failed TLS handshake. If the broker only closed the connection, the next try may succeed.
+fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
+    let (address, sentence) = (address.clone(), problem::explain(cause, host).into());
+    match problem::is_lasting(cause) {
+        true => ClientError::Tls { address, cause: sentence },
+        false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: sentence },
+    }
+}
+
+async fn run(
+    shared: Arc<Shared>,
+    stream: BoxStream,
+    (queue, due): (mpsc::UnboundedReceiver<Outgoing>, mpsc::UnboundedReceiver<Renewal>),
+    doors: Doors,
+    options: ConnectionOptions,
+) {
+    let waiting = Waiting::default();
+    let (reader, writer) = tokio::io::split(stream);
+    let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
+    let cause = tokio::select! {
+        cause = read(reader, &shared, &waiting, &doors) => {
+            shared.is_cut.store(true, Ordering::Relaxed);
+            match problem::after_handshake(&cause) {
+                _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
+                Some(sentence) => ClientError::Tls { address: shared.address.clone(), cause: sentence.into() },
+                None => closed(&cause.to_string()),
+            }
+        }
+        cause = write(writer, &shared, &waiting, queue, &doors) => {
+            cause.map_or_else(|cause| closed(&cause.to_string()), |()| closed("it was closed"))
+        }
+        () = idle(&shared, &doors, options.max_idle) => closed("it was idle for connections.max.idle.ms"),
+        () = shared.close.notified() => closed("it was closed"),
+        cause = renew(due, &doors) => cause,
+    };
+    tracing::debug!(address = %shared.address, %cause, "connection closed");
+    shared.fail(cause);
+    shared.in_flight.store(0, Ordering::Relaxed);
+    // Dropping the senders in `waiting` and in the queue returns an error to every caller.
+}
+
+async fn write(
+    mut writer: impl AsyncWriteExt + Unpin,
+    shared: &Shared,
+    waiting: &Waiting,
+    mut queue: mpsc::UnboundedReceiver<Outgoing>,
+    doors: &Doors,
+) -> io::Result<()> {
+    while let Some(Outgoing { mut frame, correlation, reply }) = queue.recv().await {
+        let muted_until = shared.muted_until.load(Ordering::Relaxed);
+        if muted_until > 0 {
+            doors.clock.sleep(Duration::from_millis(muted_until).saturating_sub(doors.clock.monotonic())).await;
+        }
+        if let Some(reply) = reply {
+            waiting.lock().push_back((correlation, reply));
+            shared.in_flight.fetch_add(1, Ordering::Relaxed);
+        }
+        writer.write_all_buf(&mut frame).await?;
+        if queue.is_empty() {
+            writer.flush().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns when the connection was not used for `max_idle`.
+async fn idle(shared: &Shared, doors: &Doors, max_idle: Option<Duration>) {
+    let Some(max_idle) = max_idle else { return std::future::pending().await };
+    loop {
+        let used = Duration::from_millis(shared.last_used.load(Ordering::Relaxed));
+        let left = (used + max_idle).saturating_sub(doors.clock.monotonic());
+        if left.is_zero() && shared.in_flight.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        doors.clock.sleep(left.max(Duration::from_millis(100))).await;
+    }
+}

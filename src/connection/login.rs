@@ -1,0 +1,124 @@
+//! The login on a connection: SaslHandshake, then the messages of the mechanism in SaslAuthenticate requests.
+//!
+//! If the broker limits the session, the client logs in again on the same connection before the session ends (KIP-368).
+//! Requests that are posted meanwhile are sent after the login, because the broker accepts no others during it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use strandline_protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
+use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+use strandline_security::client::Login;
+use tokio::sync::mpsc;
+
+use super::{Connection, Outgoing};
+use crate::{ClientError, Doors, Result};
+
+/// A login that is due later.
+#[derive(Debug)]
+pub(super) struct Renewal {
+    connection: Weak<Connection>,
+    after: Duration,
+}
+
+/// Logs in again whenever that is due. Returns the error if it fails.
+pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, doors: &Doors) -> ClientError {
+    while let Some(Renewal { connection, after }) = due.recv().await {
+        doors.clock.sleep(after).await;
+        let Some(connection) = connection.upgrade() else { break };
+        let _held = connection.hold();
+        if let Err(error) = connection.log_in().await {
+            return error;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Holds back new requests until it is dropped.
+struct Held<'a>(&'a Connection);
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        // The lock is held until all are queued, so that later requests stay behind them.
+        let mut held = self.0.held.lock();
+        for outgoing in held.take().into_iter().flatten() {
+            // If the connection is closed, this drops the request, and its caller gets an error.
+            let _ = self.0.outgoing.send(outgoing);
+        }
+    }
+}
+
+impl Connection {
+    fn hold(&self) -> Held<'_> {
+        self.held.lock().get_or_insert_default();
+        Held(self)
+    }
+
+    /// Queues a request; during a login it waits for the end of the login.
+    pub(super) fn enqueue(&self, outgoing: Outgoing, is_login: bool) -> Result<()> {
+        if is_login {
+            return self.outgoing.send(outgoing).map_err(|_| self.gone());
+        }
+        // The lock is held until the request is queued, so that it cannot get into the middle of a login.
+        let mut held = self.held.lock();
+        match &mut *held {
+            Some(held) => held.push(outgoing),
+            None => self.outgoing.send(outgoing).map_err(|_| self.gone())?,
+        }
+        Ok(())
+    }
+
+    /// Logs in, if the client's configuration has a login, and schedules the next login.
+    pub(super) async fn log_in(self: &Arc<Self>) -> Result<()> {
+        let Some(login) = &self.doors.security.login else { return Ok(()) };
+        let lifetime = self.exchange_login(login).await?;
+        if !lifetime.is_zero() {
+            let after = lifetime.mul_f64(rand::random_range(0.85..0.95));
+            // The receiver exists as long as the connection is open.
+            let _ = self.renewals.send(Renewal { connection: Arc::downgrade(self), after });
+        }
+        Ok(())
+    }
+
+    /// Returns how long the session lasts; zero if it has no end.
+    async fn exchange_login(&self, login: &Login) -> Result<Duration> {
+        let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
+        let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
+        let refused = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
+        let no_login = "this listener has no login: set security.protocol to PLAINTEXT or SSL";
+        let (Ok(version), Ok(_)) = (self.version(ApiKey::SaslAuthenticate), self.version(ApiKey::SaslHandshake)) else {
+            return Err(refused(ErrorCode::ILLEGAL_SASL_STATE, no_login));
+        };
+        let mechanism = Str::from_static(login.mechanism.name());
+        let handshake = self.ask_login(&SaslHandshakeRequest { mechanism }, 1).await?;
+        match handshake.error_code {
+            ErrorCode::NONE => {}
+            ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
+                let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| &**name).collect();
+                let sentence = format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
+                return Err(refused(handshake.error_code, &sentence));
+            }
+            ErrorCode::ILLEGAL_SASL_STATE => return Err(refused(handshake.error_code, no_login)),
+            code => return Err(ClientError::kafka(code, context)),
+        }
+        let (mut exchange, mut message) =
+            login.begin(&self.doors.transport, &self.doors.clock).await.map_err(|error| match error.retriable {
+                true => ClientError::disconnected(self.address(), error.sentence),
+                false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
+            })?;
+        loop {
+            let request = SaslAuthenticateRequest { auth_bytes: message.into() };
+            let response = self.ask_login(&request, version).await?;
+            if response.error_code != ErrorCode::NONE {
+                let message = response.error_message.as_deref();
+                return Err(ClientError::with_message(response.error_code, context, message));
+            }
+            let next = exchange.next(&response.auth_bytes);
+            match next.map_err(|error| refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {
+                Some(next) => message = next,
+                None => return Ok(Duration::from_millis(u64::try_from(response.session_lifetime_ms).unwrap_or(0))),
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Reads the responses of a connection, and passes each to the caller that waits for it.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use bytes::{Buf, Bytes, BytesMut};
+use strandline_common::buffer::BufferPool;
+use strandline_security::problem;
+use tokio::io::AsyncReadExt;
+
+use super::{Shared, Waiting};
+use crate::Doors;
+
+/// The largest response that is read: far more than any request here asks for.
+const MAX_RESPONSE: usize = 1 << 30;
+/// The largest buffer that is allocated from a response's size alone; beyond it the buffer grows as data arrives.
+const TRUSTED_RESPONSE: usize = 16 << 20;
+/// Responses of this size or more get a buffer of their own, which is reused once no slice of it is left.
+const POOLED_FROM: usize = 64 << 10;
+/// The total size of such buffers that are kept for reuse, in bytes.
+const POOL: usize = 4 << 20;
+/// The number of bytes to read at once between two responses.
+const READ_AHEAD: usize = 64 << 10;
+
+/// The error of a port that belongs to another program.
+#[derive(Debug, thiserror::Error)]
+#[error("is an HTTP server, not a Kafka broker: check the port")]
+struct OtherServer;
+
+/// Returns whether an error of the stream means that the port is that of another program.
+pub(super) fn is_other_server(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<OtherServer>())
+}
+
+/// Reads responses until an error occurs, and returns the error.
+pub(super) async fn read(
+    mut reader: impl AsyncReadExt + Unpin,
+    shared: &Shared,
+    waiting: &Waiting,
+    doors: &Doors,
+) -> io::Error {
+    let mut buffer = BytesMut::with_capacity(READ_AHEAD);
+    let pool = BufferPool::new(POOL);
+    let mut is_first = true;
+    loop {
+        let frame = match read_frame(&mut reader, &mut buffer, &pool, is_first).await {
+            Ok(frame) => frame,
+            Err(error) => return error,
+        };
+        is_first = false;
+        shared.touch(doors);
+        let Some((expected, reply)) = waiting.lock().pop_front() else {
+            return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
+        };
+        shared.in_flight.fetch_sub(1, Ordering::Relaxed);
+        let correlation = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
+        if correlation != Some(expected) {
+            let text = format!("the broker answered request {correlation:?}: {expected} was the next one");
+            return io::Error::new(io::ErrorKind::InvalidData, text);
+        }
+        // The caller may have given up.
+        let _ = reply.send(frame);
+    }
+}
+
+async fn read_frame(
+    reader: &mut (impl AsyncReadExt + Unpin),
+    buffer: &mut BytesMut,
+    pool: &BufferPool,
+    is_first: bool,
+) -> io::Result<Bytes> {
+    let size = loop {
+        if let Some(size) = buffer.first_chunk() {
+            break i32::from_be_bytes(*size);
+        }
+        buffer.reserve(READ_AHEAD);
+        read_some(reader, buffer).await?;
+    };
+    if is_first && buffer.starts_with(&problem::ALERT) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem::AnswersInTls));
+    }
+    if is_first && buffer.starts_with(b"HTTP") {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, OtherServer));
+    }
+    let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))
+    })?;
+    if (POOLED_FROM..=TRUSTED_RESPONSE).contains(&size) {
+        let mut whole = pool.take(4 + size)?;
+        let mut filled = buffer.len().min(4 + size);
+        whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
+        buffer.advance(filled);
+        while filled < 4 + size {
+            match reader.read(&mut whole.bytes_mut()[filled..]).await? {
+                0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed it")),
+                read => filled += read,
+            }
+        }
+        return Ok(whole.freeze().slice(4..));
+    }
+    while buffer.len() < 4 + size {
+        let missing = 4 + size - buffer.len();
+        if buffer.capacity() == buffer.len() || missing <= TRUSTED_RESPONSE {
+            buffer.reserve(missing.min(TRUSTED_RESPONSE));
+        }
+        read_some(reader, buffer).await?;
+    }
+    let mut frame = buffer.split_to(4 + size).freeze();
+    Ok(frame.split_off(4))
+}
+
+async fn read_some(reader: &mut (impl AsyncReadExt + Unpin), buffer: &mut BytesMut) -> io::Result<()> {
+    match reader.read_buf(buffer).await? {
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed it")),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,134 @@
+//! The HTTP server for metrics, health checks and the console.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use strandline_common::clock::SharedClock;
+use strandline_common::transport::{BoxStream, Listener};
+
+/// The delay before the next connection is accepted if the system refused one, for example because the process has too
+/// many open files.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Serves `router` on `listener` until `ending` completes.
+///
+/// # Errors
+/// The listener has no address.
+pub async fn serve(
+    listener: Box<dyn Listener>,
+    clock: SharedClock,
+    router: Router,
+    ending: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let address = listener.local_addr()?;
+    axum::serve(Accepting { listener, clock, address }, router).with_graceful_shutdown(ending).await
+}
+
+/// A listener for `axum`.
+struct Accepting {
+    listener: Box<dyn Listener>,
+    clock: SharedClock,
+    address: SocketAddr,
+}
+
+impl axum::serve::Listener for Accepting {
+    type Io = BoxStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (BoxStream, SocketAddr) {
+        loop {
+            match self.listener.accept().await {
+                Ok(accepted) => return accepted,
+                Err(error) => {
+                    tracing::debug!(%error, "could not accept an HTTP connection");
+                    self.clock.sleep(RETRY).await;
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address)
+    }
+}
+
+/// Returns whether another website sent a request through a user's browser.
+pub fn is_from_another_site(headers: &HeaderMap) -> bool {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let origin = headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
+    let is_same = |origin: &str| origin.split_once("://").is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host));
+    origin.is_some_and(|origin| !is_same(origin))
+}
+
+/// Refuses requests that another website sends through a user's browser: those whose `Host` is a name other than
+/// `localhost` and `names`, because it may have been made to point to this machine, and those whose `Origin` is not the
+/// server itself. IP addresses are always accepted as `Host`.
+pub fn only_from_here(router: Router, names: Vec<String>) -> Router {
+    router.layer(middleware::from_fn_with_state(Arc::new(names), check))
+}
+
+async fn check(State(names): State<Arc<Vec<String>>>, request: Request, next: Next) -> Response {
+    match refusal(request.headers(), &names) {
+        None => next.run(request).await,
+        Some(reason) => (StatusCode::FORBIDDEN, reason).into_response(),
+    }
+}
+
+/// Returns why a request with these headers is refused.
+fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
+        _ => host,
+    };
+    let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
+    let is_known = name.eq_ignore_ascii_case("localhost") || names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    if !is_address && !is_known {
+        return Some(format!(
+            "the Host {host:?} is not a name of this server: open it as localhost or by its address\n"
+        ));
+    }
+    let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
+    let is_same = origin.split_once("://").is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host));
+    (!is_same).then(|| format!("the Origin {origin:?} is another website than {host}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(host: &str, origin: Option<&str>) -> bool {
+        let mut headers = HeaderMap::new();
+        headers.insert(HOST, host.parse().unwrap());
+        if let Some(origin) = origin {
+            headers.insert(ORIGIN, origin.parse().unwrap());
+        }
+        refusal(&headers, &["kafka.internal".to_owned()]).is_some()
+    }
+
+    #[test]
+    fn only_names_and_addresses_of_this_server_are_accepted() {
+        for host in ["localhost", "localhost:8080", "127.0.0.1:8080", "[::1]:8080", "10.0.0.7", "Kafka.internal:80"] {
+            assert!(!refused(host, None), "{host}");
+        }
+        for host in ["", "evil.example", "evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example"] {
+            assert!(refused(host, None), "{host}");
+        }
+    }
+
+    #[test]
+    fn requests_from_other_websites_are_refused() {
+        assert!(!refused("localhost:8080", Some("http://localhost:8080")));
+        for origin in ["http://evil.example", "http://localhost:9090", "null", "http://127.0.0.1:8080"] {
+            assert!(refused("localhost:8080", Some(origin)), "{origin}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The console: a web page that shows any Kafka cluster, and the JSON API behind it.
+//!
+//! [`router`] serves both, and [`serve`] runs it as a server of its own. The page is part of the binary and loads
+//! nothing from elsewhere.
+//!
+//! | path | what it returns | file |
+//! |---|---|---|
+//! | `/` | the page | `page` |
+//! | `/api/cluster` | the brokers, and the health of all partitions | `cluster` |
+//! | `/api/brokers` | each broker with its partitions and disks | `brokers` |
+//! | `/api/topics`, `/api/topics/{name}`, `.../partitions`, `.../configs` | topics | `topics`, `partitions`, `configs` |
+//! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
+//! | `/api/clients`, `/api/clients/{instance}` | what clients push to the brokers, if these run in this process | [`clients`] |
+//! | `/api/groups`, `/api/group` | groups with their members and lag | `groups`, `lag` |
+//! | `/api/subjects`, `/api/subject` | the subjects of the schema registry, and how their versions differ | `subjects` |
+//! | `/metrics` | offsets and lag for Prometheus, if the console has a server of its own | `metrics` |
+//! | `/api/control` | the state of an embedded cluster; POST changes it | [`control`] |
+//!
+//! **Every answer is bounded**: lists are sent in pages, records are cut, a search ends after a time limit and says
+//! where to continue. A broker that does not answer delays an answer by a few seconds at most.
+//!
+//! **Reading is the default**: a request that changes something is refused unless [`Options::can_change`] is set, and
+//! needs an `Origin`, which [`only_from_here`](crate::http::only_from_here) compares with the server's address.
+
+mod answer;
+mod brokers;
+pub mod clients;
+mod cluster;
+mod configs;
+pub mod control;
+mod groups;
+pub mod http;
+mod lag;
+mod metrics;
+mod page;
+mod partitions;
+pub mod records;
+mod server;
+mod sizes;
+mod subjects;
+mod topics;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::HeaderValue;
+use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
+use axum::middleware;
+use axum::response::Response;
+use axum::routing::get;
+use strandline_client::admin::Admin;
+use strandline_client::{self as client, ClientError};
+use strandline_registry::client::RegistryClient;
+
+use answer::Problem;
+use clients::PushedMetrics;
+use control::Control;
+pub use server::{Served, serve};
+
+/// How long a request to the cluster may take.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How long an answer waits for values that it can do without, such as sizes.
+const SOON: Duration = Duration::from_secs(2);
+
+/// What a console may do.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    /// Whether it may change the cluster.
+    pub can_change: bool,
+    /// The brokers, if they run in this process.
+    pub control: Option<Arc<dyn Control>>,
+    /// The metrics that clients push to these brokers.
+    pub pushed: Option<Arc<dyn PushedMetrics>>,
+    /// The registry with the schemas of values, which are then shown as JSON.
+    pub registry: Option<Arc<RegistryClient>>,
+}
+
+/// The state of a console: its connections to the cluster, and what it may do.
+#[derive(Debug)]
+struct Console {
+    admin: Admin,
+    options: Options,
+}
+
+impl Console {
+    /// Returns the admin client.
+    fn admin(&self) -> &Admin {
+        if let Some(control) = &self.options.control {
+            control.doubt_unreachable(self.admin.network());
+        }
+        &self.admin
+    }
+
+    /// Waits for a request to the cluster, but not longer than [`PATIENCE`].
+    async fn ask<T>(&self, asking: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
+        tokio::select! {
+            answer = asking => Ok(answer?),
+            () = self.admin.network().doors().clock.sleep(PATIENCE) => {
+                let error = ClientError::timeout("the answer of the cluster", PATIENCE);
+                Err(error.because(self.admin.network().trouble()).into())
+            }
+        }
+    }
+}
+
+/// Returns the console's page and API for the cluster of `admin`. Wrap it in
+/// [`only_from_here`](crate::http::only_from_here).
+pub fn router(admin: Admin, options: Options) -> Router {
+    pages(Arc::new(Console { admin, options }))
+}
+
+fn pages(console: Arc<Console>) -> Router {
+    let api = Router::new()
+        .route("/cluster", get(cluster::get))
+        .route("/brokers", get(brokers::get))
+        .route("/topics", get(topics::list))
+        .route("/topics/{name}", get(topics::get))
+        .route("/topics/{name}/partitions", get(partitions::get))
+        .route("/topics/{name}/configs", get(configs::get).post(configs::post))
+        .route("/topics/{name}/records", get(records::get))
+        .route("/topics/{name}/record", get(records::one::get))
+        .route("/topics/{name}/export", get(records::export::get))
+        .route("/clients", get(clients::list))
+        .route("/clients/{instance}", get(clients::get))
+        .route("/groups", get(groups::list))
+        .route("/group", get(groups::get))
+        .route("/subjects", get(subjects::list))
+        .route("/subject", get(subjects::get))
+        .route("/control", get(control::get).post(control::post))
+        .fallback(async || Problem::missing("the console has no such address"))
+        .layer(middleware::map_response(private))
+        .with_state(console);
+    Router::new().nest("/api", api).merge(page::router())
+}
+
+/// Keeps records out of the browser's cache, and its guesses away from them.
+async fn private(mut response: Response) -> Response {
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

@@ -1,0 +1,426 @@
+//! The controller: stores and replicates the cluster metadata with Raft.
+//!
+//! [`Controller::propose`] is the only way to change the metadata image. It gets the records of a change from the
+//! caller, and passes them to the quorum as one entry of `__cluster_metadata-0`, a batch in Kafka's format. When a
+//! majority of the voters has the entry on disk, every node applies it. So an image is never ahead of its log, and a
+//! change is applied as a whole or not at all. A quorum of one node runs the same code: it elects itself when it
+//! starts.
+//!
+//! | to know | read |
+//! |---|---|
+//! | what an entry is, and why a change that was decided on an old image is never applied | `types`, `batches` |
+//! | how entries, snapshots and votes are stored, and what a crash leaves | `journal`, `snapshot`, `vote`, `control` |
+//! | how openraft reads and writes them | `storage`, `state_machine` |
+//! | how controllers communicate | [`network`], `transport`, `wire`, `answers` |
+//! | how a leader is elected | `election` |
+//! | the leader, when it may decide, and when it resigns | `leadership` |
+//! | the voters and observers | `membership` |
+//! | how a cluster begins, and how a node joins it | `founding`, `joining` |
+//! | what happens when the disk accepts no writes | `revival` |
+//! | what is forbidden while the image is read | `reading` |
+//!
+//! The quorum's timeouts use the clock of its doors, and tokio's own time inside openraft. A simulation pauses tokio's
+//! time and passes a clock that follows it. The timestamps in records and snapshots come from another clock.
+//!
+//! This module does not know who proposes a change, or why.
+
+mod answers;
+mod batches;
+mod control;
+mod election;
+mod error;
+mod founding;
+mod joining;
+mod journal;
+mod leadership;
+mod membership;
+pub mod network;
+mod options;
+#[cfg(debug_assertions)]
+mod reading;
+mod revival;
+pub mod sessions;
+mod snapshot;
+mod state_machine;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod types;
+mod vote;
+mod wire;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use openraft::Config;
+use openraft::error::{ClientWriteError, Fatal};
+use openraft::raft::ClientWriteResponse;
+use parking_lot::{Mutex, RwLock};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{NodeId, Offset};
+use strandline_common::shutdown::Shutdown;
+use strandline_log::LogDir;
+use strandline_metadata::{Image, MetadataRecord, Refusal};
+use strandline_protocol::ErrorCode;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+
+use joining::Joining;
+use journal::Journal;
+use network::Peers;
+use state_machine::AppliedState;
+use storage::Store;
+use transport::Connections;
+use types::{Outcome, Proposal, Raft};
+
+pub use error::ControllerError;
+pub use founding::{format_dir, read_metadata, write_metadata};
+pub use leadership::Leadership;
+pub use membership::{QuorumView, ReplicaView};
+pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};
+pub use state_machine::Applied;
+pub use types::Voter;
+
+/// The cluster metadata, its log, and this node's part in the quorum.
+#[derive(Debug)]
+pub struct Controller {
+    core: Arc<Core>,
+}
+
+/// The state that the controller's tasks share.
+struct Core {
+    node: Voter,
+    voters: Vec<Voter>,
+    /// Replaced when openraft is restarted after a disk failure (`revival`).
+    raft: RwLock<Raft>,
+    /// Notified after each restart.
+    raised: watch::Sender<()>,
+    config: Arc<Config>,
+    clock: SharedClock,
+    state: Arc<AppliedState>,
+    store: Arc<Store>,
+    peers: Arc<Peers>,
+    timing: QuorumTiming,
+    leadership: watch::Sender<Leadership>,
+    cluster_id: Option<String>,
+    joining: Joining,
+    /// Notified when this node has accepted a request from a leader or candidate.
+    contact: Notify,
+    /// The time of the last such request.
+    last_contact: Mutex<Duration>,
+    /// The last other node that sent requests as the leader, and when.
+    last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
+    /// Why the last rejected request of each node was rejected.
+    rejected: Mutex<HashMap<NodeId, &'static str>>,
+    /// Locked while a change is decided, written and applied, so that changes run one after another.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Locked during a membership change, because openraft rejects a second one at the same time.
+    members: tokio::sync::Mutex<()>,
+    tasks: Shutdown,
+    /// The initial records of a new cluster, until they are written.
+    bootstrap: Mutex<Option<Vec<MetadataRecord>>>,
+}
+
+impl Controller {
+    /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
+    /// records.
+    ///
+    /// If this node is the only voter, it is the leader when this returns, and the image is complete. Otherwise it
+    /// continues from the last snapshot, and follows [`Controller::leader`].
+    ///
+    /// # Errors
+    /// The log, a snapshot or the vote cannot be read.
+    pub async fn start(
+        dir: &LogDir,
+        options: ControllerOptions,
+        bootstrap: impl FnOnce() -> Vec<MetadataRecord>,
+    ) -> Result<Arc<Controller>, ControllerError> {
+        let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, doors, .. } = options;
+        let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
+        let (journal, mut restored) = storage::in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
+        let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
+        let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
+        let given = std::mem::take(&mut restored.given);
+        let bootstrap = || bootstrap().into_iter().chain(given).collect();
+        let tasks = Shutdown::new();
+        let store = Arc::new(Store {
+            fs: dir.handles().fs().clone(),
+            dir: journal.folder(),
+            journal: Mutex::new(journal),
+            clock,
+            durable,
+            tasks: tasks.clone(),
+            installed: Notify::new(),
+            failure: Mutex::new(None),
+            voters: voters.clone(),
+            awaited: AtomicU64::new(0),
+            #[cfg(test)]
+            delay: Mutex::default(),
+        });
+        let state = Arc::new(AppliedState::new(restored));
+        let waits = doors.clock.clone();
+        let network = network.unwrap_or_else(|| Arc::new(Connections::new(doors, timing.request)));
+        let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
+        let alone = is_first_voter && voters.len() == 1;
+        let config = timing.openraft(alone)?;
+        let raft = revival::raise(node.id, &config, &peers, &store, &state).await?;
+        let core = Arc::new(Core {
+            leadership: watch::Sender::new(Leadership::default()),
+            cluster_id,
+            joining: Joining::new(
+                bootstrap_servers.into_iter().map(joining::server).collect(),
+                wants_vote,
+                is_new && is_first_voter,
+            ),
+            contact: Notify::new(),
+            last_contact: Mutex::default(),
+            last_leader_contact: Mutex::default(),
+            rejected: Mutex::default(),
+            bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
+            turn: Arc::default(),
+            members: tokio::sync::Mutex::default(),
+            node,
+            voters,
+            raft: RwLock::new(raft),
+            raised: watch::Sender::new(()),
+            config,
+            clock: waits,
+            state,
+            store,
+            peers,
+            timing,
+            tasks,
+        });
+        core.spawn(leadership::follow(core.clone()));
+        core.spawn(leadership::beat(core.clone()));
+        core.spawn(election::stand(core.clone()));
+        core.spawn(joining::join(core.clone()));
+        if is_new && is_first_voter {
+            core.found().await?;
+        }
+        core.lead_alone().await?;
+        core.bootstrap().await.map_err(|refusal| ended(&core.store, &refusal))?;
+        core.publish_leadership();
+        Ok(Arc::new(Controller { core }))
+    }
+
+    /// Reads the image, as far as this node has applied it. `look` must be short, because changes wait for it.
+    pub fn read<R>(&self, look: impl FnOnce(&Image) -> R) -> R {
+        #[cfg(debug_assertions)]
+        let _reading = reading::Reading::begin();
+        look(&self.core.state.image.read())
+    }
+
+    /// Returns the offset of the last record in the image; -1 if there is none.
+    pub fn last_applied(&self) -> Offset {
+        self.core.state.end() - 1
+    }
+
+    /// Changes the image by the records that `decide` returns. Returns after the quorum has them and they are applied
+    /// on this node.
+    ///
+    /// `decide` gets the newest image. Its change is applied once or not at all, even if the caller stops waiting.
+    ///
+    /// # Errors
+    /// The error of `decide`. NOT_CONTROLLER if this node is not the leader, or lost the leadership during the write:
+    /// the change may be applied or not, and the next leader decides that. REQUEST_TIMED_OUT if no majority responded
+    /// in time, with the same uncertainty. KAFKA_STORAGE_ERROR if this node's log accepts no more writes.
+    pub async fn propose<T: Send + 'static>(
+        &self,
+        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (sender, receiver) = oneshot::channel();
+        let core = self.core.clone();
+        // In a separate task. If it were cancelled half-way, the next change would be decided on an image without this
+        // one.
+        self.core.spawn(async move {
+            let done = core.carry_out(decide).await;
+            let _ = sender.send(done);
+        });
+        tokio::select! {
+            done = receiver => {
+                done.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
+            }
+            // As the only node, it does not wait for others, so it needs no timeout.
+            () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
+                let sentence = "the controllers did not confirm the change in time: it may still take effect";
+                Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
+            }
+        }
+    }
+
+    /// Returns the quorum's leader and its term.
+    pub fn leader(&self) -> watch::Receiver<Leadership> {
+        self.core.leadership.subscribe()
+    }
+
+    /// Returns the last other node that sent requests as the leader since the previous call, and how long ago
+    /// that was. If this node is the leader now, that node was its predecessor.
+    pub fn take_predecessor(&self) -> Option<(NodeId, Duration)> {
+        let last = self.core.last_leader_contact.lock().take();
+        last.map(|(id, at)| (id, self.core.clock.monotonic().saturating_sub(at)))
+    }
+
+    /// Subscribes to all records that are applied from now on. The first message is [`Applied::Snapshot`]: read the
+    /// whole image first.
+    pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Applied> {
+        self.core.state.subscribe()
+    }
+
+    /// Triggers a snapshot if the last one is old and there are new records.
+    pub fn snapshot_if_due(&self) {
+        let core = &self.core;
+        if core.store.journal.lock().snapshot_due(core.state.end(), core.store.clock.now()) {
+            core.state.snapshot_due.notify_one();
+        }
+    }
+
+    /// Stops this node's part in the quorum, syncs everything, and closes the log.
+    ///
+    /// # Errors
+    /// The log could not be synced or closed.
+    pub async fn close(&self) -> Result<(), ControllerError> {
+        self.kill().await;
+        self.core.store.work_at_last(|store| store.journal.lock().close(store.clock.now())).await
+    }
+
+    /// Stops this node's part in the quorum as a crash would: nothing is synced or closed. Only data that was written
+    /// to the system remains.
+    pub async fn kill(&self) {
+        self.core.tasks.begin();
+        // If a task panicked, this was already logged.
+        let _ = self.core.raft().shutdown().await;
+        tracing::debug!(node = self.core.node.id, "openraft has ended");
+        self.core.tasks.finish().await;
+        tracing::debug!(node = self.core.node.id, "this controller's tasks have ended");
+        self.core.state.end_subscriptions();
+        self.core.leadership.send_replace(Leadership::default());
+    }
+}
+
+impl Drop for Controller {
+    /// The controller is no longer used: its tasks end, and openraft ends with the last of them.
+    fn drop(&mut self) {
+        self.core.tasks.begin();
+    }
+}
+
+impl fmt::Debug for Core {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Core").field("node", &self.node).field("leadership", &*self.leadership.borrow()).finish()
+    }
+}
+
+impl Core {
+    fn raft(&self) -> Raft {
+        self.raft.read().clone()
+    }
+
+    /// Starts a task that is cancelled when the controller stops, because the responses that it waits for may never
+    /// come. After that it does not continue, so it cannot decide on a change without an earlier one.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (tasks, task) = (self.tasks.clone(), task.boxed());
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = tasks.begun() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// Sends a request in the background, and waits for its response for a limited time.
+    fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
+        let timeout = self.clock.sleep(self.timing.answer);
+        self.spawn(async move {
+            tokio::select! {
+                () = request => {}
+                () = timeout => {}
+            }
+        });
+    }
+
+    /// Records that a request from a leader or candidate was accepted.
+    fn note_contact(&self) {
+        *self.last_contact.lock() = self.clock.monotonic();
+        self.contact.notify_one();
+    }
+
+    /// Records that a request from a leader was accepted.
+    fn note_leader(&self, id: NodeId) {
+        *self.last_leader_contact.lock() = Some((id, self.clock.monotonic()));
+        self.note_contact();
+    }
+
+    async fn carry_out<T>(
+        &self,
+        decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal>,
+    ) -> Result<T, Refusal> {
+        let turn = self.turn.clone().lock_owned().await;
+        self.revive().await.map_err(|error| Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string()))?;
+        let Some(term) = self.deciding_term() else { return Err(self.not_controller()) };
+        let (answer, records) = decide(&self.state.image.read())?;
+        if records.is_empty() {
+            return Ok(answer);
+        }
+        let refuse = |error: ControllerError| {
+            tracing::error!(%error, "could not write a metadata change");
+            Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, error.to_string())
+        };
+        let batch = batches::records_batch(&records, self.store.clock.now()).map_err(refuse)?;
+        let proposal = Proposal { term, records: records.into(), batch };
+        let mut written = self.raft().client_write_ff(proposal).await.map_err(|error| self.stopped(&error))?;
+        let written = tokio::select! {
+            written = &mut written => written,
+            // The next leader decides whether this change is applied. Later changes on this node are decided on that
+            // leader's image.
+            () = self.term_is_over(term) => {
+                drop(turn);
+                written.await
+            }
+        };
+        match written {
+            Ok(Ok(ClientWriteResponse { data: Outcome::Applied, .. })) => Ok(answer),
+            Ok(Ok(_)) => Err(self.not_controller()),
+            Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_))) => {
+                Err(self.not_controller())
+            }
+            Err(_) => Err(self.stopped(&Fatal::Stopped)),
+        }
+    }
+
+    fn not_controller(&self) -> Refusal {
+        let leadership = self.leadership.borrow();
+        let sentence = match &leadership.leader {
+            Some(leader) if leader.id != self.node.id => format!(
+                "{leader} is the active controller, not controller \
+                                                                  {}",
+                self.node.id
+            ),
+            _ => format!("controller {} is not the active one", self.node.id),
+        };
+        Refusal::new(ErrorCode::NOT_CONTROLLER, sentence)
+    }
+
+    /// openraft has stopped, because the disk failed or the controller is shutting down.
+    fn stopped(&self, error: &Fatal<NodeId>) -> Refusal {
+        match self.store.failure.lock().clone() {
+            Some(failure) => Refusal::new(ErrorCode::KAFKA_STORAGE_ERROR, failure),
+            None if matches!(error, Fatal::Stopped) => {
+                Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")
+            }
+            None => Refusal::new(ErrorCode::UNKNOWN_SERVER_ERROR, error.to_string()),
+        }
+    }
+}
+
+/// Returns why the quorum has ended. If the storage failed, this is its error.
+fn ended(store: &Store, error: &dyn std::fmt::Display) -> ControllerError {
+    let failure = store.failure.lock().clone();
+    ControllerError::Ended(failure.unwrap_or_else(|| error.to_string()))
+}

@@ -1,0 +1,79 @@
+//! One partition on disk, in Kafka's own layout and formats.
+//!
+//! ```text
+//! root/                                    LogDir: dir.rs
+//!   .lock  meta.properties  *-checkpoint  .kafka_cleanshutdown
+//!   flights-0/                             Log: log.rs and the files named after what they do
+//!     00000000000000000000.log             segment.rs
+//!     00000000000000000000.index           offset_index.rs, kept by index_file.rs
+//!     00000000000000000000.timeindex       time_index.rs
+//!     00000000000000000000.txnindex        transaction_index.rs
+//!     00000000000000001234.snapshot        producer_snapshot.rs, of producer_state.rs
+//!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
+//!     leader-epoch-checkpoint              leader_epoch.rs
+//!     partition.metadata                   partition_metadata.rs
+//! ```
+//! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
+//! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
+//! A [`ReadOnlyDir`] reads the files that a broker left behind, and does not change them.
+//!
+//! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
+
+pub mod append;
+pub mod as_of;
+pub mod checkpoint;
+pub mod compact;
+pub mod config;
+pub mod cut;
+pub mod dir;
+pub mod error;
+pub mod fs;
+mod index_file;
+pub mod leader_epoch;
+// The module is named after the type in it.
+#[allow(clippy::module_inception)]
+pub mod log;
+pub mod meta_properties;
+pub mod offset_index;
+mod order;
+pub mod partition_metadata;
+pub mod producer_history;
+mod producer_recovery;
+pub mod producer_snapshot;
+pub mod producer_state;
+pub mod read;
+pub mod read_only;
+pub mod recovery;
+mod reserve;
+pub mod retention;
+pub mod roll;
+mod segment;
+pub mod shared;
+pub mod tier;
+pub mod time_index;
+pub mod transaction_index;
+pub mod truncate;
+pub mod verification;
+
+pub use append::{Admission, AppendInfo, Origin};
+pub use compact::{Cleaned, Compaction, CompactionReport, Rewrite};
+pub use config::{LogConfig, Tiering};
+pub use cut::{LogCut, copy_log};
+pub use dir::{DeletedLog, LogDir};
+pub use error::{AppendError, ReadError, RecordError, RecoveryReport, StorageError};
+pub use fs::handles::Handles;
+pub use log::{Log, LogOptions, LogReader};
+pub use read::{LogRead, TimestampOffset};
+pub use read_only::{FoundLog, ReadOnlyDir};
+pub use recovery::damage_in;
+pub use retention::RemovedSegments;
+pub use roll::{FlushJob, RollJob, Synced};
+pub use shared::shared_offsets;
+pub use tier::{ClosedSegment, CopyJob, LogStart, SegmentInfo};
+pub use transaction_index::AbortedTxn;
+pub use verification::{FirstBatch, Guard};
+
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,40 @@
+//! The wire protocol: primitive types, messages, the API table, error codes.
+//!
+//! | topic | module |
+//! |---|---|
+//! | the APIs and their versions | [`api`] |
+//! | the fields of one API | its file in [`messages`] |
+//! | how a message's table becomes code | [`message`] |
+//! | ints, strings, arrays, tagged fields and their limits | [`primitives`] |
+//! | code that treats all messages alike | [`fields`], [`refusal`] |
+//! | the headers before a message in a frame | [`headers`], [`frame`] |
+//! | the meaning of error codes | [`error`] |
+//! | access control entries and their numbers | [`acl`] |
+//!
+//! Decoding copies nothing: a string or a sequence of records is a slice of its frame. Encoding copies only small
+//! values. Records are spliced between the bytes around them. Each length in a frame is checked against the available
+//! bytes before any allocation.
+//!
+//! This module does not depend on disks, sockets or record batches: records are bytes here.
+
+pub mod acl;
+pub mod api;
+pub mod embedded;
+pub mod error;
+pub mod fields;
+pub mod frame;
+pub mod headers;
+pub mod message;
+pub mod messages;
+pub mod primitives;
+pub mod refusal;
+
+pub use api::ApiKey;
+pub use error::ErrorCode;
+pub use frame::{
+    decode_any_response, decode_request_header, decode_response, decode_response_header, encode_any_request,
+    encode_any_response, encode_request, encode_response,
+};
+pub use headers::{RequestHeader, ResponseHeader};
+pub use message::{AnyMessage, Message, Request};
+pub use primitives::{DecodeError, Decoder, EncodeError, Encoder, Frame, Records, Str, Version, Versions, Wire};

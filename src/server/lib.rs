@@ -1,0 +1,222 @@
+//! Listeners and connections: they read requests and write responses.
+//!
+//! A [`Server`] binds one of the broker's listeners, accepts connections within the limits (`gate`), and serves each in
+//! its own task (`connection`), which splits the incoming data into frames ([`frame`]). Only the broker interprets the
+//! requests. When the broker's shutdown begins, no more connections are accepted, and the existing ones send their last
+//! responses.
+
+mod connection;
+pub mod frame;
+mod gate;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_broker::Broker;
+use strandline_common::buffer::BufferPool;
+use strandline_common::clock::SharedClock;
+use strandline_common::shutdown::Shutdown;
+use strandline_common::transport::{BoxStream, Listener, SharedTransport};
+use strandline_config::listener::ListenerSpec;
+use strandline_config::{Values, broker as key, rules};
+use strandline_protocol::Str;
+use strandline_security::SetupError;
+use strandline_security::listener::ListenerSecurity;
+use tracing::{info, warn};
+
+use connection::Session;
+use frame::{FrameReader, Intake};
+use gate::{Gate, Place};
+
+/// How many bytes of request buffers are kept for reuse.
+const KEPT_BUFFERS: usize = 16 << 20;
+/// How long the listener waits if the system has no more files or memory for connections.
+const ACCEPT_REST: Duration = Duration::from_millis(100);
+
+/// The current limits on connections.
+#[derive(Debug)]
+struct Limits {
+    /// `max.connections`
+    connections: usize,
+    /// `max.connections.per.ip`
+    per_address: usize,
+    /// `max.connections.per.ip.overrides`
+    by_address: HashMap<IpAddr, usize>,
+}
+
+impl Limits {
+    fn of(values: &Values) -> Limits {
+        let count = |limit: i32| usize::try_from(limit).unwrap_or(0);
+        Limits {
+            connections: count(values.get(key::MAX_CONNECTIONS)),
+            per_address: count(values.get(key::MAX_CONNECTIONS_PER_IP)),
+            // The text was checked when it was set.
+            by_address: rules::connections_by_address(values).unwrap_or_default(),
+        }
+    }
+
+    /// Returns how many connections an address may have.
+    fn of_address(&self, address: IpAddr) -> usize {
+        self.by_address.get(&address.to_canonical()).copied().unwrap_or(self.per_address)
+    }
+}
+
+/// A listener that is bound but does not accept connections yet. Its address is known, so the broker can advertise it.
+#[derive(Debug)]
+pub struct Server {
+    listener: Box<dyn Listener>,
+    transport: SharedTransport,
+    spec: ListenerSpec,
+    security: Arc<ListenerSecurity>,
+    address: SocketAddr,
+}
+
+impl Server {
+    /// Binds a listener with this protection. Port 0 chooses any free port.
+    pub async fn bind(
+        transport: &SharedTransport,
+        spec: ListenerSpec,
+        security: ListenerSecurity,
+    ) -> io::Result<Server> {
+        let listener = transport.bind(&spec.endpoint.host, spec.endpoint.port).await?;
+        let address = listener.local_addr()?;
+        Ok(Server { listener, transport: transport.clone(), spec, security: Arc::new(security), address })
+    }
+
+    /// Returns the listener's specification.
+    pub fn spec(&self) -> &ListenerSpec {
+        &self.spec
+    }
+
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Checks that its certificates and keys could be read.
+    ///
+    /// # Errors
+    /// A sentence with the config key.
+    pub fn check(&self) -> Result<(), SetupError> {
+        self.security.check(&self.spec)
+    }
+
+    /// Uses the certificates and keys of changed configs for new connections.
+    pub fn follow(&self, values: &Values) {
+        match self.security.follow(values, &self.spec) {
+            Ok(true) => {
+                info!(listener = %self.spec.endpoint, "new connections get the certificates of changed configs")
+            }
+            Ok(false) => {}
+            Err(error) => warn!(%error, "could not read changed certificates: the old ones stay in use"),
+        }
+    }
+
+    /// Accepts connections and serves them until the broker's shutdown begins.
+    pub fn start(self, broker: Arc<Broker>, clock: SharedClock) {
+        let shutdown = broker.node().shutdown.clone();
+        if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
+            let (keeping, stopping) = (issuer.keep_current(self.transport.clone(), clock.clone()), shutdown.clone());
+            shutdown.spawn(async move {
+                tokio::select! {
+                    () = keeping => {}
+                    () = stopping.begun() => {}
+                }
+            });
+        }
+        shutdown.clone().spawn(self.accept(broker, clock, shutdown));
+    }
+
+    async fn accept(self, broker: Arc<Broker>, clock: SharedClock, shutdown: Shutdown) {
+        let mut configs = broker.node().watch_values();
+        let mut values = configs.borrow().clone();
+        self.follow(&values);
+        let intake = Intake::new(
+            BufferPool::new(KEPT_BUFFERS),
+            usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
+            usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
+        );
+        // Otherwise the system keeps megabytes for each connection whose client does not read.
+        if let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
+            && let Err(reason) = self.listener.limit_send_buffer(bytes)
+        {
+            warn!(address = %self.address, %reason, "the send buffer cannot have the size of socket.send.buffer.bytes");
+        }
+        let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
+        let gate = Gate::default();
+        let name = Str::from(self.spec.endpoint.name.as_str());
+        loop {
+            let current = configs.borrow_and_update().clone();
+            if !Arc::ptr_eq(&current, &values) {
+                self.follow(&current);
+                values = current;
+            }
+            let limits = Limits::of(&values);
+            gate.shrink(limits.connections);
+            let full = gate.count() >= limits.connections;
+            let accepted = tokio::select! {
+                biased;
+                () = shutdown.begun() => return,
+                // This cannot fail, because the broker is alive here and owns the sender.
+                _ = configs.changed() => continue,
+                () = gate.left(), if full => continue,
+                accepted = self.listener.accept(), if !full => accepted,
+            };
+            let (stream, peer) = match accepted {
+                Ok(accepted) => accepted,
+                Err(reason) => {
+                    warn!(address = %self.address, %reason, "could not accept a connection");
+                    tokio::select! {
+                        () = clock.sleep(ACCEPT_REST) => continue,
+                        () = shutdown.begun() => return,
+                    }
+                }
+            };
+            let place = match gate.enter(peer.ip(), limits.of_address(peer.ip()), clock.monotonic()) {
+                Ok(place) => place,
+                Err(count) => {
+                    info!(%peer, "connection closed: its address has {count} already (max.connections.per.ip)");
+                    continue;
+                }
+            };
+            let is_client = broker.node().is_for_clients(self.spec.role, &name);
+            if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
+                info!(%peer, "connection refused: its address opens too many a second (connection_creation_rate)");
+                shutdown.spawn(hold(stream, place, clock.clone(), shutdown.clone(), time));
+                continue;
+            }
+            let session = Session {
+                broker: broker.clone(),
+                listener: self.spec.role,
+                security: self.security.clone(),
+                name: name.clone(),
+                clock: clock.clone(),
+                shutdown: shutdown.clone(),
+                max_idle,
+                reader: FrameReader::new(intake.clone()),
+                place,
+            };
+            shutdown.spawn(connection::serve(session, stream, peer));
+            let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
+            if !pause.is_zero() {
+                tokio::select! {
+                    () = clock.sleep(pause) => {}
+                    () = shutdown.begun() => return,
+                }
+            }
+        }
+    }
+}
+
+/// Keeps a connection open without service, and then closes it.
+async fn hold(stream: BoxStream, place: Place, clock: SharedClock, shutdown: Shutdown, time: Duration) {
+    tokio::select! {
+        () = clock.sleep(time) => {}
+        () = place.must_close() => {}
+        () = shutdown.begun() => {}
+    }
+    drop(stream);
+}

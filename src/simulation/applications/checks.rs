@@ -1,0 +1,283 @@
+//! What is checked while the applications run, and at the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use strandline_client::ClientError;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_log::testing::committed;
+use strandline_record::batches;
+use strandline_replica::FetchFrom;
+
+use super::programs::{HEARTBEAT, MAX_POLL, Outcome, SESSION, TRANSACTION_TIMEOUT};
+use super::{INVOICES, ORDERS, PARTITIONS, Simulation};
+
+/// `group.consumer.session.timeout.ms` and `group.consumer.heartbeat.interval.ms`
+const COORDINATOR_SESSION: Duration = Duration::from_secs(45);
+const COORDINATOR_HEARTBEAT: Duration = Duration::from_secs(5);
+/// How long a program that is not busy takes between two polls, with its transaction.
+const POLL: Duration = Duration::from_secs(5);
+
+/// Counts of what happened.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Seen {
+    pub(super) acknowledged: usize,
+    pub(super) failed: usize,
+    pub(super) committed: usize,
+    pub(super) aborted: usize,
+    pub(super) invoices: usize,
+}
+
+impl std::ops::AddAssign for Seen {
+    fn add_assign(&mut self, more: Seen) {
+        self.acknowledged += more.acknowledged;
+        self.failed += more.failed;
+        self.committed += more.committed;
+        self.aborted += more.aborted;
+        self.invoices += more.invoices;
+    }
+}
+
+/// How far a group is.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The committed offset, and the member that committed it; `None` for a transaction.
+    committed: Offset,
+    by: Option<String>,
+    /// The offset up to which some member has read.
+    read: Offset,
+    /// When a member last read.
+    read_at: Duration,
+}
+
+/// The progress of each group in each partition.
+pub(super) type Groups = BTreeMap<(&'static str, TopicPartition), Progress>;
+
+impl Simulation {
+    /// Returns the groups.
+    fn groups(&self) -> &'static [&'static str] {
+        if self.release.knows_members { &["audit", "workers"] } else { &["audit"] }
+    }
+
+    fn orders(&self) -> impl Iterator<Item = TopicPartition> + use<> {
+        let orders = PARTITIONS.into_iter().filter(|(topic, _)| *topic == ORDERS);
+        orders.map(|(topic, partition)| TopicPartition::new(topic, partition))
+    }
+
+    /// Checks that no committed offset went back. `member` has just committed, if it is given.
+    pub(super) fn check_offsets(&mut self, member: Option<&str>) {
+        for group in self.groups() {
+            for name in self.orders() {
+                let Some(offset) = self.cluster.stable_offset(group, &name.topic, name.partition) else { continue };
+                let progress = self.progress.entry((group, name.clone())).or_default();
+                let before = progress.committed;
+                if offset.max(0) == before {
+                    continue;
+                }
+                // A commit that its client has given up may arrive after its next one.
+                let is_own = member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
+                assert!(
+                    offset > before || is_own,
+                    "the offset of {group} in {name} went back from {before} to {offset}, by {member:?}"
+                );
+                (progress.committed, progress.by) = (offset, member.map(str::to_owned));
+                self.narrate(|| format!("{group} has committed {offset} in {name}"));
+            }
+        }
+    }
+
+    /// Reads the next committed records of a partition, for a member of a group. Returns their values, and the next
+    /// offset; `None` if the leader does not answer.
+    pub(super) fn read(
+        &mut self,
+        group: &'static str,
+        name: &TopicPartition,
+        offset: Offset,
+    ) -> Option<(Vec<String>, Offset)> {
+        let at = self.cluster.brokers.iter().position(|broker| broker.id() == name).unwrap();
+        let now = self.now();
+        let partition = self.cluster.brokers[at].partition()?;
+        if self.nodes[self.places[at].node].stalls_until > now {
+            return None;
+        }
+        let from = FetchFrom {
+            offset,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            max_bytes: 400,
+            min_one: true,
+            read_committed: true,
+        };
+        let fetched = partition.fetch(from).unwrap();
+        let found = committed(&fetched.records, fetched.aborted);
+        let next = found.next.unwrap_or(offset);
+        let progress = self.progress.entry((group, name.clone())).or_default();
+        assert!(
+            offset <= progress.read,
+            "{group} continues at {offset} in {name}, and has read up to {}",
+            progress.read
+        );
+        (progress.read, progress.read_at) = (progress.read.max(next), now);
+        Some((found.records.into_iter().map(|(_, value)| value).collect(), next))
+    }
+
+    /// Returns how long a group may take until all partitions are read again: after failures, or only after its members
+    /// have changed.
+    fn patience(&self, has_failed: bool) -> Duration {
+        let (session, heartbeat) = match self.assignor {
+            Some(_) => (SESSION, HEARTBEAT),
+            None => (COORDINATOR_SESSION, COORDINATOR_HEARTBEAT),
+        };
+        // A member that was killed is removed after its session. The group then waits for one that is busy.
+        let failures = if has_failed { session + MAX_POLL } else { Duration::ZERO };
+        // A member leaves, and another one comes. The others learn of each change with their next heartbeat, and may have to
+        // give up partitions first.
+        failures + 4 * heartbeat + POLL
+    }
+
+    /// Checks that members of each group read all partitions.
+    fn check_readers(&mut self, when: &str) {
+        let now = self.now();
+        for group in self.groups() {
+            for name in self.orders() {
+                let read_at = self.progress.get(&(group, name.clone())).map_or(Duration::ZERO, |it| it.read_at);
+                let idle = now - read_at;
+                assert!(idle <= POLL, "{when}, no member of {group} reads {name} for {} ms", idle.as_millis());
+            }
+        }
+    }
+
+    /// Checks that a producer lost its epoch for a reason: one of its transactions was open for too long, or one of its
+    /// requests arrived late. (In Kafka's protocol, a late request to join a transaction begins one, and then
+    /// InitProducerId fences all earlier epochs.)
+    pub(super) fn check_fence(&self, id: usize, error: &ClientError) {
+        let may_be_fenced =
+            self.producers.get(&id).is_none_or(|producer| producer.may_be_fenced(&self.strays, self.now()));
+        assert!(may_be_fenced, "producer {id} cannot go on, and has done nothing wrong: {error}");
+    }
+
+    /// Waits until everything has recovered, changes the members of the groups, and compares the logs with what the
+    /// programs know.
+    pub(super) fn settle(&mut self) {
+        self.pass(self.patience(true));
+        self.check_readers("after the failures");
+        for _ in 0..3 {
+            self.change_members();
+            self.pass(self.patience(false));
+            self.check_readers("after a change of members");
+        }
+        self.programs.is_closing_time = true;
+        self.pass(2 * TRANSACTION_TIMEOUT);
+        self.check_logs();
+    }
+
+    /// Returns the offsets and values of all records of a partition.
+    fn log(&self, at: usize) -> BTreeMap<Offset, String> {
+        let partition = self.cluster.brokers[at].partition().unwrap();
+        let (reader, end) = (partition.log_reader(), partition.high_watermark());
+        let (mut found, mut offset) = (BTreeMap::new(), 0);
+        while offset < end {
+            let records = reader.read(offset, 1 << 20, end, true).unwrap().records;
+            for batch in batches(&records).map(Result::unwrap) {
+                offset = batch.next_offset();
+                if batch.is_control() {
+                    continue;
+                }
+                for record in batch.body(1 << 20).unwrap().iter().map(Result::unwrap) {
+                    found.insert(record.offset, String::from_utf8(record.value.unwrap().to_vec()).unwrap());
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the committed records of a topic.
+    fn visible(&self, topic: &str) -> Vec<String> {
+        let mut values = Vec::new();
+        for broker in self.cluster.brokers.iter().filter(|broker| broker.id().topic == topic) {
+            let partition = broker.partition().unwrap();
+            let (stable, end) = (partition.last_stable_offset(), partition.log_end_offset());
+            assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
+            let from = FetchFrom {
+                offset: 0,
+                current_leader_epoch: -1,
+                last_fetched_epoch: -1,
+                max_bytes: 1 << 24,
+                min_one: true,
+                read_committed: true,
+            };
+            let mut next = Some(0);
+            while let Some(offset) = next {
+                let fetched = partition.fetch(FetchFrom { offset, ..from }).unwrap();
+                let found = committed(&fetched.records, fetched.aborted);
+                values.extend(found.records.into_iter().map(|(_, value)| value));
+                next = found.next;
+            }
+        }
+        values
+    }
+
+    fn check_logs(&mut self) {
+        let logs: Vec<_> = (0..PARTITIONS.len()).map(|at| self.log(at)).collect();
+        let mut last: BTreeMap<(usize, usize), Offset> = BTreeMap::new();
+        for sent in &self.programs.sent {
+            let at = PARTITIONS.iter().position(|place| *place == (sent.topic, sent.partition)).unwrap();
+            let is_same = |found: &&String| **found == sent.value;
+            let offsets: Vec<Offset> = logs[at].iter().filter(|(_, found)| is_same(found)).map(|it| *it.0).collect();
+            assert!(offsets.len() <= 1, "{} is in the log at {offsets:?}", sent.value);
+            if let Some(offset) = offsets.first() {
+                let before = last.insert((sent.client, at), *offset);
+                assert!(before < Some(*offset), "{} is at {offset}, after a newer record", sent.value);
+            }
+            match sent.delivery.result() {
+                Some(Ok(delivered)) => {
+                    self.seen.acknowledged += 1;
+                    let is_there = delivered.offset.map_or(!offsets.is_empty(), |offset| offsets.contains(&offset));
+                    assert!(
+                        is_there,
+                        "{} was acknowledged at {:?}, and is at {offsets:?}",
+                        sent.value, delivered.offset
+                    );
+                }
+                Some(Err(_)) => self.seen.failed += 1,
+                None => assert!(!self.producers.contains_key(&sent.client), "{} has no result", sent.value),
+            }
+        }
+        let (orders, invoices) = (self.visible(ORDERS), self.visible(INVOICES));
+        self.check_transactions(orders.iter().chain(&invoices).collect());
+        let orders: BTreeSet<String> = orders.into_iter().collect();
+        let missing: Vec<_> = orders.difference(&self.programs.read).collect();
+        assert!(missing.is_empty(), "no reader got {missing:?}");
+        if self.release.knows_members {
+            let mut billed = BTreeSet::new();
+            for invoice in &invoices {
+                let (order, _) = invoice.split_once('/').unwrap();
+                assert!(billed.insert(order.to_owned()), "order {order} has two invoices");
+            }
+            let missing: Vec<_> = orders.difference(&billed).collect();
+            assert!(missing.is_empty(), "no invoice was written for {missing:?}");
+        }
+        self.seen.invoices += invoices.len();
+    }
+
+    /// Checks that each transaction is whole, or absent.
+    fn check_transactions(&mut self, visible: BTreeSet<&String>) {
+        let mut counts = vec![(0, 0); self.programs.transactions.len()];
+        for sent in &self.programs.sent {
+            if let Some(number) = sent.transaction {
+                counts[number].0 += 1;
+                counts[number].1 += usize::from(visible.contains(&sent.value));
+            }
+        }
+        for (number, ((sent, there), outcome)) in counts.into_iter().zip(&self.programs.transactions).enumerate() {
+            let is_right = match outcome {
+                Outcome::Committed => there == sent,
+                Outcome::NotCommitted => there == 0,
+                Outcome::Unknown => there == sent || there == 0,
+            };
+            assert!(is_right, "{there} of {sent} records of transaction {number} are visible: {outcome:?}");
+            self.seen.committed += usize::from(*outcome == Outcome::Committed);
+            self.seen.aborted += usize::from(*outcome == Outcome::NotCommitted);
+        }
+    }
+}

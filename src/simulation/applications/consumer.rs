@@ -1,0 +1,563 @@
+//! The client's consumer: the real state machine of a group's member, with a simple version of what surrounds it in the
+//! real client (`client/consumer/`: `group`, `rebalance`, `commit`, `locate`).
+//!
+//! A poll returns either changes of the assignment or records. Records are read from the partition's leader directly,
+//! without a Fetch.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::Duration;
+
+use strandline_client::consumer::RebalanceEvent;
+use strandline_client::consumer::member::classic::ClassicMember;
+use strandline_client::consumer::member::consumer::ConsumerMember;
+use strandline_client::consumer::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
+use strandline_client::offsets::{self, CommittedOffset, Committer};
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_protocol::{ApiKey, ErrorCode};
+
+use super::network::{Line, Purpose};
+use super::{Event, NODES, ORDERS, Simulation, Wrong};
+
+/// `request.timeout.ms`
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `close` may take, and commits before partitions are revoked.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a commit waits for the end of a rebalance.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
+/// Later versions commit and fetch offsets by topic id.
+const BY_NAME: i16 = 9;
+
+/// Offsets to commit.
+pub(super) type Offsets = HashMap<TopicPartition, CommittedOffset>;
+/// What happens after a commit.
+type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
+
+/// The position in an assigned partition.
+#[derive(Debug, Default)]
+struct Position {
+    next: Option<Offset>,
+    /// The lookup in progress.
+    lookup: Option<u64>,
+    not_before: Duration,
+}
+
+/// The result of a poll: at least one of the two is empty.
+#[derive(Debug, Default)]
+pub(super) struct Polled {
+    pub(super) events: Vec<RebalanceEvent>,
+    /// The values of the records, by partition.
+    pub(super) records: Vec<(TopicPartition, Vec<String>)>,
+}
+
+pub(super) struct Consumer {
+    pub(super) group: &'static str,
+    member: Box<dyn Membership>,
+    settings: Settings,
+    /// How often its wake-up was planned; only the last plan counts.
+    wakes: u64,
+    coordinator: Option<usize>,
+    positions: BTreeMap<TopicPartition, Position>,
+    revoked: Vec<TopicPartition>,
+    /// Returned by the poll after the last commit.
+    events: Vec<RebalanceEvent>,
+    /// Whether the commit before a revocation is in progress.
+    commits_last: bool,
+    /// `auto.commit.interval.ms`
+    auto_commit: Option<Duration>,
+    next_commit: Duration,
+    /// The commits that wait for the one in progress, if there is one.
+    turn: Option<VecDeque<Event>>,
+    /// Whether it is being closed, and whether it leaves its group already.
+    is_closing: bool,
+    is_leaving: bool,
+}
+
+/// A commit in progress.
+struct Commit {
+    committer: Committer,
+    offsets: Offsets,
+    began: Duration,
+    within: Duration,
+    failures: u32,
+    then: Then,
+}
+
+impl Consumer {
+    pub(super) fn new(
+        settings: Settings,
+        group: &'static str,
+        (member_id, is_classic): (String, bool),
+        auto_commit: Option<Duration>,
+        now: Duration,
+    ) -> Consumer {
+        let member: Box<dyn Membership> = match is_classic {
+            true => Box::new(ClassicMember::new(settings.clone())),
+            false => Box::new(ConsumerMember::new(settings.clone(), member_id)),
+        };
+        Consumer {
+            group,
+            member,
+            settings,
+            wakes: 0,
+            coordinator: None,
+            positions: BTreeMap::new(),
+            revoked: Vec::new(),
+            events: Vec::new(),
+            commits_last: false,
+            auto_commit,
+            next_commit: now + auto_commit.unwrap_or_default(),
+            turn: None,
+            is_closing: false,
+            is_leaving: false,
+        }
+    }
+
+    /// Returns the positions, to commit them.
+    pub(super) fn positions(&self) -> Offsets {
+        let known = self.positions.iter().filter_map(|(name, position)| Some((name, position.next?)));
+        known.map(|(name, next)| (name.clone(), CommittedOffset::new(next))).collect()
+    }
+}
+
+impl Simulation {
+    /// Passes an event to a member, and sends the requests that follow.
+    fn drive(&mut self, id: usize, event: impl FnOnce(&mut dyn Membership, Duration) -> Step) -> Step {
+        let now = self.now();
+        let Some(consumer) = self.consumers.get_mut(&id) else { return Step::default() };
+        let mut step = event(&mut *consumer.member, now);
+        consumer.wakes += 1;
+        let wakes = consumer.wakes;
+        if let Some(at) = step.wake_at {
+            assert!(at > now, "member {id} would wake at once, for ever");
+            self.at(at, move |simulation| simulation.wake(id, wakes));
+        }
+        for outgoing in step.requests.drain(..) {
+            self.exchange(id, outgoing);
+        }
+        self.check_closed(id);
+        step
+    }
+
+    fn wake(&mut self, id: usize, wakes: u64) {
+        if self.consumers.get(&id).is_some_and(|consumer| consumer.wakes == wakes) {
+            self.drive(id, |member, now| member.wake(now));
+        }
+    }
+
+    /// Finds the coordinator of a consumer's group.
+    fn with_coordinator(&mut self, id: usize, then: impl FnOnce(&mut Simulation, Result<usize>) + 'static) {
+        let Some(consumer) = self.consumers.get(&id) else {
+            return then(self, Err(ClientError::Closed("consumer")));
+        };
+        if let Some(node) = consumer.coordinator {
+            return then(self, Ok(node));
+        }
+        let latency = self.latency();
+        self.at(self.now() + latency, move |simulation| {
+            let node = simulation.places[simulation.cluster.group_coordinator()].node;
+            let found = match simulation.nodes[node].is_up {
+                true => Ok(node),
+                false => Err(ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator")),
+            };
+            if let Some(consumer) = simulation.consumers.get_mut(&id) {
+                consumer.coordinator = found.as_ref().ok().copied();
+            }
+            then(simulation, found);
+        });
+    }
+
+    fn forget_coordinator(&mut self, id: usize) {
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.coordinator = None;
+        }
+    }
+
+    /// Sends a request of a member.
+    fn exchange(&mut self, id: usize, Outgoing { ticket, request }: Outgoing) {
+        if let Request::Assign(plan) = request {
+            // Looks up the numbers of partitions.
+            let latency = self.latency();
+            return self.at(self.now() + latency, move |simulation| {
+                let counts = BTreeMap::from([(ORDERS.to_owned(), simulation.count(ORDERS))]);
+                simulation
+                    .drive(id, |member, now| member.answered(ticket, Ok(Answer::Assigned(plan.assign(counts))), now));
+            });
+        }
+        self.with_coordinator(id, move |simulation, found| match found {
+            Ok(node) => simulation.send_to(id, node, ticket, request),
+            Err(error) => {
+                simulation.drive(id, |member, now| member.answered(ticket, Err(error), now));
+            }
+        });
+    }
+
+    fn send_to(&mut self, id: usize, node: usize, ticket: u64, request: Request) {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        if !consumer.member.send(ticket) {
+            return;
+        }
+        let longest = consumer.settings.max_poll_interval.max(REQUEST_TIMEOUT) + Duration::from_secs(5);
+        let beat = REQUEST_TIMEOUT.min(consumer.settings.session_timeout);
+        self.narrate(|| format!("member {id} sends {request:?}"));
+        let line = |purpose| Line { client: id, node, purpose };
+        let leave_version = self.release.version(ApiKey::LeaveGroup, i16::MAX);
+        macro_rules! ask {
+            ($purpose:ident, $request:expr, $timeout:expr, $answer:path) => {
+                self.call(line(Purpose::$purpose), (&$request, i16::MAX), $timeout, move |simulation, answer| {
+                    simulation.member_answered(id, ticket, answer.map($answer));
+                })
+            };
+        }
+        match request {
+            Request::Join(request) => {
+                // An earlier JoinGroup has no answer, and this one would wait for it.
+                if self.is_busy(line(Purpose::Join)) {
+                    self.close(line(Purpose::Join));
+                }
+                ask!(Join, request, longest, Answer::Join);
+            }
+            Request::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, Answer::Sync),
+            Request::Heartbeat(request) => ask!(Group, request, beat, Answer::Heartbeat),
+            Request::Leave(leave) => ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, Answer::Leave),
+            Request::ConsumerHeartbeat(request) => {
+                ask!(Group, request, REQUEST_TIMEOUT, Answer::ConsumerHeartbeat);
+            }
+            Request::Assign(_) => unreachable!("it needs no coordinator"),
+        }
+    }
+
+    fn member_answered(&mut self, id: usize, ticket: u64, answer: Result<Answer>) {
+        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, Answer::code);
+        if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
+            self.forget_coordinator(id);
+        }
+        self.drive(id, |member, now| member.answered(ticket, answer, now));
+    }
+
+    /// Polls without waiting.
+    pub(super) fn poll(&mut self, id: usize) -> Result<Polled> {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return Ok(Polled::default()) };
+        consumer.member.idle_since(None);
+        self.auto_commit(id);
+        let polled = self.advance(id).map(|events| match events.is_empty() {
+            true => Polled { events, records: self.fetch(id) },
+            false => Polled { events, records: Vec::new() },
+        });
+        let now = self.now();
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.member.idle_since(Some(now));
+        }
+        polled
+    }
+
+    /// Advances the membership, and applies the changes of the assignment.
+    fn advance(&mut self, id: usize) -> Result<Vec<RebalanceEvent>> {
+        let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.commits_last) else {
+            return Ok(Vec::new());
+        };
+        if !consumer.events.is_empty() {
+            return Ok(std::mem::take(&mut consumer.events));
+        }
+        for name in std::mem::take(&mut consumer.revoked) {
+            consumer.positions.remove(&name);
+        }
+        let view = self.view.clone();
+        let topics = BTreeSet::from([ORDERS.to_owned()]);
+        let step = self.drive(id, |member, now| member.poll(Some(&topics), &view, now));
+        if let Some(error) = step.error {
+            return Err(error);
+        }
+        let wrong = self.wrong;
+        let Some(consumer) = self.consumers.get_mut(&id) else { return Ok(Vec::new()) };
+        for event in &step.events {
+            match event {
+                RebalanceEvent::Assigned(names) => {
+                    let new = names.iter().map(|name| (name.clone(), Position::default()));
+                    consumer.positions.extend(new);
+                }
+                RebalanceEvent::Revoked(names) => consumer.revoked.clone_from(names),
+                RebalanceEvent::Lost(_) if wrong == Wrong::ReadsLostPartitions => {}
+                RebalanceEvent::Lost(names) => consumer.positions.retain(|name, _| !names.contains(name)),
+            }
+        }
+        if consumer.revoked.is_empty() || consumer.auto_commit.is_none() {
+            return Ok(step.events);
+        }
+        (consumer.events, consumer.commits_last) = (step.events, true);
+        self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| {
+            if let Some(consumer) = simulation.consumers.get_mut(&id) {
+                consumer.commits_last = false;
+            }
+        });
+        Ok(Vec::new())
+    }
+
+    /// Reads the next records of each partition with a known position, and looks up the other positions.
+    fn fetch(&mut self, id: usize) -> Vec<(TopicPartition, Vec<String>)> {
+        let now = self.now();
+        let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.commits_last) else {
+            return Vec::new();
+        };
+        let group = consumer.group;
+        let is_unknown =
+            |position: &Position| position.next.is_none() && position.lookup.is_none() && position.not_before <= now;
+        let unknown: Vec<_> =
+            consumer.positions.iter().filter(|it| is_unknown(it.1)).map(|(name, _)| name.clone()).collect();
+        let known: Vec<_> = consumer.positions.iter().filter_map(|(name, it)| Some((name.clone(), it.next?))).collect();
+        if !unknown.is_empty() {
+            self.look_up(id, unknown);
+        }
+        let mut records = Vec::new();
+        for (name, offset) in known {
+            let Some((values, next)) = self.read(group, &name, offset) else { continue };
+            if let Some(position) = self.consumers.get_mut(&id).and_then(|consumer| consumer.positions.get_mut(&name)) {
+                position.next = Some(next);
+            }
+            if !values.is_empty() {
+                records.push((name, values));
+            }
+        }
+        records
+    }
+
+    /// Looks up the committed offsets of partitions.
+    fn look_up(&mut self, id: usize, names: Vec<TopicPartition>) {
+        self.next_lookup += 1;
+        let number = self.next_lookup;
+        let consumer = self.consumers.get_mut(&id).unwrap();
+        names.iter().for_each(|name| consumer.positions.get_mut(name).unwrap().lookup = Some(number));
+        self.with_coordinator(id, move |simulation, found| {
+            let answered = move |simulation: &mut Simulation, committed: Result<Offsets>| {
+                let now = simulation.now();
+                if committed.is_err() {
+                    simulation.forget_coordinator(id);
+                }
+                let Some(consumer) = simulation.consumers.get_mut(&id) else { return };
+                for (name, position) in &mut consumer.positions {
+                    if position.lookup.take_if(|lookup| *lookup == number).is_none() {
+                        continue;
+                    }
+                    match &committed {
+                        Ok(committed) => position.next = Some(committed.get(name).map_or(0, |found| found.offset)),
+                        Err(_) => position.not_before = now + consumer.settings.retry.first,
+                    }
+                }
+            };
+            let node = match found {
+                Ok(node) => node,
+                Err(error) => return answered(simulation, Err(error)),
+            };
+            let version = simulation.release.version(ApiKey::OffsetFetch, BY_NAME);
+            let Some(consumer) = simulation.consumers.get(&id) else { return };
+            let request = offsets::committed_request(consumer.group, Some(&names), true, version);
+            let line = Line { client: id, node, purpose: Purpose::Group };
+            simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+                answered(simulation, response.and_then(|response| offsets::read_committed("group", response)));
+            });
+        });
+    }
+
+    fn auto_commit(&mut self, id: usize) {
+        let now = self.now();
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        let Some(interval) = consumer.auto_commit.filter(|_| consumer.next_commit <= now) else { return };
+        consumer.next_commit = now + interval;
+        let (committer, offsets) = (self.committer(id), self.consumers[&id].positions());
+        // If a commit is in progress, the next one will include these offsets.
+        if offsets.is_empty() || self.consumers[&id].turn.is_some() || self.removal(id).is_some() {
+            return;
+        }
+        self.consumers.get_mut(&id).unwrap().turn = Some(VecDeque::new());
+        self.commit_once(id, committer.clone(), offsets.clone(), move |simulation, result| {
+            if let Err(error) = result {
+                simulation.commit_refused(id, &committer, &offsets, error);
+            }
+            simulation.next_turn(id);
+        });
+    }
+
+    /// Returns the identity for commits.
+    pub(super) fn committer(&self, id: usize) -> Committer {
+        let consumer = &self.consumers[&id];
+        match self.wrong {
+            Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => Committer::anyone(consumer.group),
+            _ => consumer.member.committer(),
+        }
+    }
+
+    /// Returns why a member cannot commit.
+    fn removal(&self, id: usize) -> Option<ClientError> {
+        self.consumers[&id].member.removal().filter(|_| self.wrong != Wrong::ForgetsWhoItWas)
+    }
+
+    /// Commits these offsets, or the positions.
+    pub(super) fn commit(
+        &mut self,
+        id: usize,
+        offsets: Option<Offsets>,
+        within: Duration,
+        then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
+    ) {
+        let committer = self.committer(id);
+        let begin = move |simulation: &mut Simulation| {
+            let Some(consumer) = simulation.consumers.get(&id) else {
+                return then(simulation, Err(ClientError::Closed("consumer")));
+            };
+            let (offsets, began) = (offsets.unwrap_or_else(|| consumer.positions()), simulation.now());
+            let then: Then = Box::new(move |simulation, result| {
+                then(simulation, result);
+                simulation.next_turn(id);
+            });
+            simulation.try_commit(id, Commit { committer, offsets, began, within, failures: 0, then });
+        };
+        match &mut self.consumers.get_mut(&id).unwrap().turn {
+            Some(waiting) => waiting.push_back(Box::new(begin)),
+            turn => {
+                *turn = Some(VecDeque::new());
+                begin(self);
+            }
+        }
+    }
+
+    fn next_turn(&mut self, id: usize) {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        match consumer.turn.as_mut().and_then(VecDeque::pop_front) {
+            Some(next) => next(self),
+            None => consumer.turn = None,
+        }
+    }
+
+    fn try_commit(&mut self, id: usize, commit: Commit) {
+        if !self.consumers.contains_key(&id) {
+            return (commit.then)(self, Err(ClientError::Closed("consumer")));
+        }
+        if let Some(error) = self.removal(id) {
+            return (commit.then)(self, Err(error));
+        }
+        if commit.offsets.is_empty() {
+            return (commit.then)(self, Ok(()));
+        }
+        let (committer, offsets) = (commit.committer.clone(), commit.offsets.clone());
+        self.commit_once(id, committer, offsets, move |simulation, result| match result {
+            Ok(()) => (commit.then)(simulation, Ok(())),
+            Err(error) => simulation.not_committed(id, commit, error),
+        });
+    }
+
+    /// Decides how a commit continues after an error.
+    fn not_committed(&mut self, id: usize, mut commit: Commit, error: ClientError) {
+        let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
+        let (retry, waited) = (consumer.settings.retry, self.now() - commit.began);
+        commit.failures += 1;
+        let rest = retry.spread(commit.failures, 0.5);
+        if error.retriable() && waited + rest < commit.within {
+            return self.at(self.now() + rest, move |simulation| simulation.try_commit(id, commit));
+        }
+        match self.commit_refused(id, &commit.committer, &commit.offsets, error.clone()) {
+            Verdict::Refused(error) => (commit.then)(self, Err(error)),
+            Verdict::Repeat(current) if waited < commit.within => {
+                commit.committer = current;
+                self.at(self.now(), move |simulation| simulation.try_commit(id, commit));
+            }
+            Verdict::RepeatLater if waited < commit.within.min(COMMIT_PATIENCE) => {
+                self.at(self.now() + retry.first, move |simulation| simulation.try_commit(id, commit));
+            }
+            Verdict::Repeat(_) | Verdict::RepeatLater => (commit.then)(self, Err(error)),
+        }
+    }
+
+    fn commit_refused(&mut self, id: usize, committer: &Committer, offsets: &Offsets, error: ClientError) -> Verdict {
+        let mut verdict = Verdict::Refused(error.clone());
+        let partitions: Vec<_> = offsets.keys().collect();
+        self.drive(id, |member, now| {
+            let (decided, step) = member.commit_refused(committer, &partitions, error, now);
+            verdict = decided;
+            step
+        });
+        verdict
+    }
+
+    fn commit_once(
+        &mut self,
+        id: usize,
+        committer: Committer,
+        offsets: Offsets,
+        then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
+    ) {
+        self.with_coordinator(id, move |simulation, found| {
+            let node = match found {
+                Ok(node) => node,
+                Err(error) => return then(simulation, Err(error)),
+            };
+            let version = simulation.release.version(ApiKey::OffsetCommit, BY_NAME);
+            let request = offsets::commit_request(&committer, &offsets, version);
+            let line = Line { client: id, node, purpose: Purpose::Group };
+            simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+                let committed = response.and_then(|response| offsets::check_committed("group", &response));
+                if committed.as_ref().is_err_and(ClientError::retriable) {
+                    simulation.forget_coordinator(id);
+                }
+                then(simulation, committed);
+            });
+        });
+    }
+
+    /// Commits if auto-commit is enabled, leaves the group, and ends the consumer.
+    pub(super) fn close_consumer(&mut self, id: usize) {
+        let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.is_closing) else { return };
+        consumer.is_closing = true;
+        let is_auto = consumer.auto_commit.is_some();
+        let leave = move |simulation: &mut Simulation| {
+            let Some(consumer) = simulation.consumers.get_mut(&id).filter(|consumer| !consumer.is_leaving) else {
+                return;
+            };
+            consumer.is_leaving = true;
+            consumer.positions.clear();
+            if simulation.wrong == Wrong::LeavesSilently && simulation.is_joining(id) {
+                return simulation.end_consumer(id);
+            }
+            simulation.drive(id, |member, now| member.leave("the consumer was closed", now));
+        };
+        self.at(self.now() + CLOSE_TIMEOUT.mul_f64(0.8), leave);
+        self.at(self.now() + CLOSE_TIMEOUT, move |simulation| simulation.end_consumer(id));
+        match is_auto {
+            true => self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| leave(simulation)),
+            false => leave(self),
+        }
+    }
+
+    /// Returns whether a consumer waits for the answer to a JoinGroup.
+    fn is_joining(&self, id: usize) -> bool {
+        (0..NODES).any(|node| self.is_busy(Line { client: id, node, purpose: Purpose::Join }))
+    }
+
+    /// Returns whether a program still uses a consumer.
+    pub(super) fn is_open(&self, id: usize) -> bool {
+        self.consumers.get(&id).is_some_and(|consumer| !consumer.is_closing)
+    }
+
+    /// Looks up the positions again.
+    pub(super) fn forget_positions(&mut self, id: usize) {
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.positions.values_mut().for_each(|position| *position = Position::default());
+        }
+    }
+
+    /// Ends a consumer that was closed and has left its group.
+    fn check_closed(&mut self, id: usize) {
+        let is_over = |consumer: &Consumer| consumer.is_leaving && consumer.member.has_left();
+        if self.consumers.get(&id).is_some_and(is_over) {
+            self.end_consumer(id);
+        }
+    }
+
+    /// Ends a consumer at once, as if its process was killed. The commits that wait for it fail, so that its program starts
+    /// again.
+    pub(super) fn end_consumer(&mut self, id: usize) {
+        let Some(consumer) = self.consumers.remove(&id) else { return };
+        self.narrate(|| format!("consumer {id} has ended"));
+        self.hang_up(id);
+        consumer.turn.into_iter().flatten().for_each(|commit| self.at(self.now(), commit));
+    }
+}

@@ -1,0 +1,437 @@
+//! Simulated applications: our own client beside the brokers.
+//!
+//! ```text
+//! writer, billing ---- orders ----> reader, reader        the group "audit" commits at intervals, by itself, or at its end
+//!                        |
+//!                        +--------> worker, worker -----> invoices: one for each order, in a transaction with its offset
+//! ```
+//! The client's state machines are the real ones: a group's member, the partitions of a producer, its transactions. So are
+//! the brokers' logs and coordinators ([`cluster`](super::cluster)). Simulated are the time, the [`network`], and the glue
+//! around the state machines ([`consumer`], [`producer`]).
+//!
+//! Each seed selects a release of Kafka ([`releases`]) and a protocol of groups. For a while things go wrong, then
+//! everything works, and only the members of the groups still come and go. Meanwhile:
+//!
+//! | | |
+//! |---|---|
+//! | requests and responses | are late, lost, or handled after the client has given up ([`network`]) |
+//! | a broker | stalls, is killed, or refuses a batch. Others take over its partitions, without the records that their followers lack |
+//! | a program | is killed, is closed at any moment, or is busy for longer than `max.poll.interval.ms` |
+//!
+//! | always | |
+//! |---|---|
+//! | once and in order | each record of an idempotent producer is in the log at most once, and after those before it |
+//! | acknowledged | an acknowledged record is in the log |
+//! | whole | a committed transaction has all its records and offsets, an aborted one has none |
+//! | exactly once | in the end each order has one invoice |
+//! | offsets | a group's offset never goes back. (Only a member's own late commit may set it back, as in Kafka) |
+//! | no gap | a member continues at or before the place up to which its group has read |
+//! | readers | without failures, each partition is read again soon: see [`Simulation::check_readers`] |
+//! | no error | a poll returns none, and nothing hangs when all failures are over |
+//!
+//! If a rule is broken on purpose ([`Wrong`]), some seed must fail.
+//!
+//! `STRANDLINE_SEEDS`, `STRANDLINE_FIRST_SEED` and `STRANDLINE_SEED` select the seeds, as in the
+//! [simulation](super) around this one: `STRANDLINE_SEED=7 cargo test --lib -- simulation::applications --nocapture`.
+
+mod checks;
+mod consumer;
+mod network;
+mod producer;
+mod programs;
+mod releases;
+mod servers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_client::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
+use strandline_common::clock::Clock;
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+
+use self::checks::{Groups, Seen};
+use self::consumer::Consumer;
+use self::network::Network;
+use self::producer::Producer;
+use self::programs::Programs;
+use self::releases::{RELEASES, Release};
+use super::cluster::{Broker, Cluster, topic_id};
+use super::number;
+
+/// The topic of the writers, which all groups read.
+const ORDERS: &str = "orders";
+/// The topic of the workers.
+const INVOICES: &str = "invoices";
+const PARTITIONS: [(&str, i32); 5] = [(ORDERS, 0), (ORDERS, 1), (ORDERS, 2), (INVOICES, 0), (INVOICES, 1)];
+const NODES: usize = 3;
+/// How long things go wrong.
+const CHAOS: Duration = Duration::from_secs(90);
+
+/// An event of the future.
+type Event = Box<dyn FnOnce(&mut Simulation)>;
+
+/// A rule that is broken on purpose. The checks must notice it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wrong {
+    Nothing,
+    /// A member that its group has removed commits without its identity.
+    ForgetsWhoItWas,
+    /// A member goes on with partitions that it has lost.
+    ReadsLostPartitions,
+    /// A consumer that is closed while it joins does not leave.
+    LeavesSilently,
+    /// A producer believes that a batch without an answer was not written.
+    TrustsSilence,
+    /// A transaction is committed although one of its records has failed.
+    ForgetsFailedRecords,
+    /// A producer believes that a request of a transaction without an answer will never arrive.
+    ForgetsStrays,
+}
+
+/// A machine that runs a broker.
+#[derive(Debug, Clone, Copy)]
+struct Node {
+    is_up: bool,
+    /// It handles no request until then.
+    stalls_until: Duration,
+}
+
+/// Where a partition is.
+#[derive(Debug, Clone, Copy, Default)]
+struct Place {
+    node: usize,
+    /// Its coordinator, if it has one, is being loaded until then.
+    loads_until: Duration,
+    /// Whether the follower is about to fetch.
+    is_followed: bool,
+}
+
+struct Simulation {
+    cluster: Cluster,
+    release: Release,
+    /// The assignor of classic groups; `None` for consumer groups.
+    assignor: Option<&'static str>,
+    nodes: [Node; NODES],
+    /// The places of the partitions, in the order of the cluster's brokers.
+    places: Vec<Place>,
+    network: Network,
+    /// The current metadata.
+    view: Arc<ClusterView>,
+    events: BTreeMap<(Duration, u64), Event>,
+    next_event: u64,
+    next_member: u128,
+    next_lookup: u64,
+    has_marker_event: bool,
+    /// Whether the client has given up on the request that is handled now.
+    is_late: bool,
+    /// When the transaction coordinator last handled such a request, by transactional id.
+    strays: BTreeMap<String, Duration>,
+    /// Whether nothing goes wrong.
+    is_calm: bool,
+    consumers: BTreeMap<usize, Consumer>,
+    producers: BTreeMap<usize, Producer>,
+    programs: Programs,
+    progress: Groups,
+    seen: Seen,
+    wrong: Wrong,
+    is_narrated: bool,
+}
+
+impl Simulation {
+    fn new(seed: u64, wrong: Wrong, is_narrated: bool) -> Simulation {
+        let release = RELEASES[(seed % RELEASES.len() as u64) as usize];
+        let data = PARTITIONS.map(|(topic, partition)| Broker::replicated(topic, partition));
+        let mut cluster = Cluster::new(seed, data.into(), release.level);
+        let assignor = match cluster.one_of(if release.has_consumer_groups { 4 } else { 2 }) {
+            0 => Some("range"),
+            1 => Some("cooperative-sticky"),
+            _ => None,
+        };
+        let places = (0..cluster.brokers.len()).map(|index| Place { node: index % NODES, ..Place::default() });
+        let mut simulation = Simulation {
+            release,
+            assignor,
+            nodes: [Node { is_up: true, stalls_until: Duration::ZERO }; NODES],
+            places: places.collect(),
+            network: Network::default(),
+            view: Arc::default(),
+            events: BTreeMap::new(),
+            next_event: 0,
+            next_member: 0,
+            next_lookup: 0,
+            has_marker_event: false,
+            is_late: false,
+            strays: BTreeMap::new(),
+            is_calm: true,
+            consumers: BTreeMap::new(),
+            producers: BTreeMap::new(),
+            programs: Programs::default(),
+            progress: Groups::new(),
+            seen: Seen::default(),
+            wrong,
+            is_narrated,
+            cluster,
+        };
+        simulation.narrate(|| format!("Kafka {}, assignor {assignor:?}", release.name));
+        simulation.publish();
+        (0..PARTITIONS.len()).for_each(|partition| simulation.replicate_later(partition));
+        simulation
+    }
+
+    fn now(&self) -> Duration {
+        self.cluster.clock.monotonic()
+    }
+
+    fn at(&mut self, time: Duration, event: impl FnOnce(&mut Simulation) + 'static) {
+        self.next_event += 1;
+        self.events.insert((time, self.next_event), Box::new(event));
+    }
+
+    fn after(&mut self, ms: usize, event: impl FnOnce(&mut Simulation) + 'static) {
+        self.at(self.now() + Duration::from_millis(ms as u64), event);
+    }
+
+    fn narrate(&self, what: impl FnOnce() -> String) {
+        if self.is_narrated {
+            println!("{:>9.3} {}", self.now().as_secs_f64(), what());
+        }
+    }
+
+    /// Runs all events of this time.
+    fn pass(&mut self, time: Duration) {
+        let end = self.now() + time;
+        loop {
+            let next = self.events.first_key_value().map_or(end, |((time, _), _)| *time).min(end);
+            let next = self.cluster.next_deadline().map_or(next, |deadline| deadline.min(next)).max(self.now());
+            self.cluster.pass(next - self.now());
+            self.respond_all();
+            if let Some(event) = self.events.first_entry().filter(|event| event.key().0 <= next) {
+                event.remove()(self);
+                self.respond_all();
+            } else if next == end {
+                return;
+            }
+            if self.cluster.has_markers() && !std::mem::replace(&mut self.has_marker_event, true) {
+                let latency = self.latency();
+                self.at(self.now() + latency, |simulation| {
+                    simulation.has_marker_event = false;
+                    simulation.cluster.deliver_marker();
+                    simulation.check_offsets(None);
+                });
+            }
+        }
+    }
+
+    /// Returns the number of partitions of a topic.
+    fn count(&self, topic: &str) -> usize {
+        PARTITIONS.iter().filter(|(name, _)| *name == topic).count()
+    }
+
+    /// Returns whether a broker leads a partition.
+    fn leads(&self, node: usize, partition: usize) -> bool {
+        self.places[partition].node == node && self.cluster.brokers[partition].partition().is_some()
+    }
+
+    /// Publishes the current leaders.
+    fn publish(&mut self) {
+        let mut topics: BTreeMap<&str, Vec<PartitionView>> = BTreeMap::new();
+        for (index, (topic, _)) in PARTITIONS.iter().enumerate() {
+            let is_led = self.cluster.brokers[index].partition().is_some();
+            topics.entry(topic).or_default().push(PartitionView {
+                leader: is_led.then_some(self.places[index].node as NodeId),
+                leader_epoch: self.cluster.brokers[index].epoch(),
+                replicas: Vec::new(),
+                isr: Vec::new(),
+                offline: Vec::new(),
+            });
+        }
+        let topics = topics.into_iter().map(|(topic, partitions)| {
+            let name: Arc<str> = topic.into();
+            (name.clone(), Arc::new(TopicView { name, id: topic_id(topic), internal: false, partitions }))
+        });
+        let broker = |id: usize| BrokerView { id: id as NodeId, host: format!("broker{id}"), port: 9092, rack: None };
+        self.view = Arc::new(ClusterView {
+            brokers: (0..NODES).map(|id| (id as NodeId, broker(id))).collect(),
+            topics: topics.collect(),
+            ..ClusterView::default()
+        });
+    }
+
+    /// Lets the follower of a partition fetch soon.
+    fn replicate_later(&mut self, partition: usize) {
+        if !std::mem::replace(&mut self.places[partition].is_followed, true) {
+            let latency = self.latency();
+            self.at(self.now() + latency, move |simulation| {
+                simulation.places[partition].is_followed = false;
+                let now = simulation.now();
+                simulation.cluster.brokers[partition].replicate(now);
+            });
+        }
+    }
+
+    /// Returns the error with which a leader refuses a batch, if it does.
+    fn refusal(&mut self) -> Option<ErrorCode> {
+        if self.is_calm {
+            return None;
+        }
+        match self.cluster.one_of(400) {
+            0..4 => Some(ErrorCode::NOT_ENOUGH_REPLICAS),
+            4 => Some(ErrorCode::INVALID_RECORD),
+            5 => Some(ErrorCode::MESSAGE_TOO_LARGE),
+            _ => None,
+        }
+    }
+
+    /// Lets something go wrong, and then the next thing, until the failures are over.
+    fn disturb(&mut self) {
+        if self.is_calm {
+            return;
+        }
+        let (node, now) = (self.cluster.one_of(NODES), self.now());
+        match self.cluster.one_of(12) {
+            0 => self.kill(node),
+            1..4 => {
+                let ms = self.cluster.one_of(9_000) as u64;
+                self.narrate(|| format!("broker {node} stalls for {ms} ms"));
+                self.nodes[node].stalls_until = now + Duration::from_millis(ms);
+            }
+            4..6 => {
+                let partition = self.cluster.one_of(self.places.len());
+                self.cluster.kill(partition);
+                self.elect(partition, true);
+            }
+            6..9 => self.disconnect_one(),
+            _ => self.kill_program(),
+        }
+        let next = self.cluster.one_of(2_500);
+        self.after(next, Simulation::disturb);
+    }
+
+    /// Kills a broker. It starts again after a while. Meanwhile others may take over its partitions.
+    fn kill(&mut self, node: usize) {
+        if !self.nodes[node].is_up {
+            return;
+        }
+        self.narrate(|| format!("broker {node} is killed"));
+        self.nodes[node].is_up = false;
+        self.disconnect(node);
+        for partition in
+            (0..self.places.len()).filter(|partition| self.places[*partition].node == node).collect::<Vec<_>>()
+        {
+            if self.cluster.brokers[partition].partition().is_some() {
+                self.cluster.kill(partition);
+            }
+            let ms = 200 + self.cluster.one_of(4_000);
+            self.after(ms, move |simulation| simulation.elect(partition, false));
+        }
+        self.publish();
+        let ms = 500 + self.cluster.one_of(8_000);
+        self.after(ms, move |simulation| simulation.nodes[node].is_up = true);
+    }
+
+    /// Finds a leader for a partition that has none: its last one if that runs again, otherwise another one.
+    fn elect(&mut self, partition: usize, moves: bool) {
+        if self.cluster.brokers[partition].partition().is_some() {
+            return;
+        }
+        let last = self.places[partition].node;
+        if moves || !self.nodes[last].is_up {
+            let others: Vec<usize> = (0..NODES).filter(|node| *node != last && self.nodes[*node].is_up).collect();
+            if others.is_empty() {
+                return self.after(500, move |simulation| simulation.elect(partition, moves));
+            }
+            self.places[partition].node = others[self.cluster.one_of(others.len())];
+            self.cluster.brokers[partition].fail_over();
+        }
+        self.cluster.start(partition);
+        let loading = if self.is_calm { 0 } else { self.cluster.one_of(1_500) };
+        self.places[partition].loads_until = self.now() + Duration::from_millis(loading as u64);
+        let node = self.places[partition].node;
+        self.narrate(|| format!("broker {node} leads partition {partition}"));
+        self.publish();
+        self.replicate_later(partition);
+    }
+
+    /// Ends all failures.
+    fn heal(&mut self) {
+        self.narrate(|| "all failures are over".into());
+        self.is_calm = true;
+        for node in 0..NODES {
+            self.nodes[node] = Node { is_up: true, stalls_until: self.now() };
+        }
+        (0..self.places.len()).for_each(|partition| self.elect(partition, false));
+    }
+}
+
+/// Runs a seed, and returns what happened in it.
+fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
+    let lived = std::panic::catch_unwind(|| {
+        let mut simulation = Simulation::new(seed, wrong, is_narrated);
+        simulation.start_programs();
+        simulation.is_calm = false;
+        simulation.disturb();
+        simulation.pass(CHAOS);
+        simulation.heal();
+        simulation.settle();
+        simulation.seen
+    });
+    lived.unwrap_or_else(|panic| {
+        if wrong == Wrong::Nothing {
+            println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
+        }
+        std::panic::resume_unwind(panic)
+    })
+}
+
+#[test]
+fn applications_get_what_their_client_promises() {
+    if let Some(seed) = number("STRANDLINE_SEED") {
+        println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
+        return;
+    }
+    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 6);
+    let mut seen = Seen::default();
+    (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
+    println!("{seeds} seeds from {first} on: {seen:?}");
+}
+
+/// Checks that some seed from `first` on fails if a rule is broken, and passes otherwise.
+fn some_seed_notices(wrong: Wrong, first: u64) {
+    let fails = |seed, wrong| std::panic::catch_unwind(|| run(seed, wrong, false)).is_err();
+    let seen = (first..first + 40).find(|seed| fails(*seed, wrong) && !fails(*seed, Wrong::Nothing));
+    println!("{wrong:?} is noticed by seed {seen:?}");
+    assert!(seen.is_some(), "no seed notices that the client {wrong:?}");
+}
+
+#[test]
+fn a_removed_member_that_commits_as_anyone_is_noticed() {
+    some_seed_notices(Wrong::ForgetsWhoItWas, 3);
+}
+
+#[test]
+fn a_member_that_reads_lost_partitions_is_noticed() {
+    some_seed_notices(Wrong::ReadsLostPartitions, 1);
+}
+
+#[test]
+fn a_joining_member_that_does_not_leave_is_noticed() {
+    some_seed_notices(Wrong::LeavesSilently, 0);
+}
+
+#[test]
+fn a_batch_that_is_renumbered_without_an_answer_is_noticed() {
+    some_seed_notices(Wrong::TrustsSilence, 25);
+}
+
+#[test]
+fn a_failed_record_that_its_transaction_does_not_learn_of_is_noticed() {
+    some_seed_notices(Wrong::ForgetsFailedRecords, 0);
+}
+
+#[test]
+fn a_request_that_outlives_its_transaction_is_noticed() {
+    some_seed_notices(Wrong::ForgetsStrays, 9);
+}

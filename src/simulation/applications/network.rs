@@ -1,0 +1,256 @@
+//! The simulated network between clients and brokers.
+//!
+//! Each request is encoded in the version that the broker's release has, and so is its response. As in Kafka, a broker
+//! handles the requests of a connection one after the other: while it holds back a response, the later requests wait.
+//!
+//! | | |
+//! |---|---|
+//! | a request or response is late | and with it all later ones of its connection |
+//! | the client gives up on a request | it closes the connection. What it has sent may still arrive, also after requests of its next connection |
+//! | a connection breaks | with requests or responses under way |
+//! | a broker stalls | it handles nothing for a while |
+//! | a broker is killed | all its connections break |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use strandline_client::{ClientError, Result};
+use strandline_common::clock::Clock;
+use strandline_protocol::{Frame, Request, decode_response, encode_request};
+
+use super::Simulation;
+
+/// The purpose of a connection: see the client's own `Purpose`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    Main,
+    Group,
+    Join,
+}
+
+/// The ends of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Line {
+    pub(super) client: usize,
+    pub(super) node: usize,
+    pub(super) purpose: Purpose,
+}
+
+/// A value that may not be available yet.
+pub(super) type Later<T> = Box<dyn FnMut(&mut Simulation) -> Option<T>>;
+
+/// What a client does with the answer to a request.
+type Callback = Box<dyn FnOnce(&mut Simulation, Result<Bytes>)>;
+
+struct Connection {
+    line: Line,
+    /// The requests without an answer, as the client sees it; `None` if it has closed the connection.
+    waiting: Option<VecDeque<(u64, Callback)>>,
+    /// Whether what is under way gets lost.
+    is_cut: bool,
+    /// When the last request arrives at the broker.
+    sent_until: Duration,
+    /// When the last response arrives at the client.
+    answered_until: Duration,
+    /// Requests that the broker is still to handle.
+    received: VecDeque<Bytes>,
+    /// The response that it owes.
+    response: Option<Later<Bytes>>,
+}
+
+/// All connections.
+#[derive(Default)]
+pub(super) struct Network {
+    connections: BTreeMap<u64, Connection>,
+    open: BTreeMap<Line, u64>,
+    /// The connections with a response that is held back.
+    held: BTreeSet<u64>,
+    next: u64,
+}
+
+/// Returns a frame without its size field.
+pub(super) fn content(frame: &Frame) -> Bytes {
+    let bytes: Vec<u8> = frame.chunks().flat_map(|chunk| chunk.iter().copied()).collect();
+    Bytes::from(bytes).slice(4..)
+}
+
+impl Simulation {
+    /// Returns how long a message takes.
+    pub(super) fn latency(&mut self) -> Duration {
+        let ms = match self.is_calm {
+            false if self.cluster.chance(2) => self.cluster.one_of(12_000),
+            false => self.cluster.one_of(40),
+            true => self.cluster.one_of(4),
+        };
+        Duration::from_millis(1 + ms as u64)
+    }
+
+    /// Sends a request in the highest version that the brokers have, up to `most`. `then` gets the answer, or the reason
+    /// why there is none within `timeout`.
+    pub(super) fn call<R: Request>(
+        &mut self,
+        line: Line,
+        (request, most): (&R, i16),
+        timeout: Duration,
+        then: impl FnOnce(&mut Simulation, Result<R::Response>) + 'static,
+    ) {
+        let version = self.release.version(R::KEY, most);
+        let frame = encode_request(request, version, 0, None);
+        let frame = frame.unwrap_or_else(|error| panic!("{} {version} cannot carry a request: {error}", R::KEY));
+        let frame = content(&frame);
+        let then: Callback = Box::new(move |simulation, answer| {
+            then(simulation, answer.map(|frame| decode_response::<R>(frame, version).unwrap().1));
+        });
+        let latency = self.latency();
+        let now = self.now();
+        if !self.nodes[line.node].is_up {
+            let error = ClientError::disconnected(&format!("broker {}", line.node).into(), "refused");
+            return self.at(now + latency, move |simulation| then(simulation, Err(error)));
+        }
+        self.network.next += 1;
+        let number = self.network.next;
+        let id = *self.network.open.entry(line).or_insert(number);
+        let connection = self.network.connections.entry(id).or_insert_with(|| Connection {
+            line,
+            waiting: Some(VecDeque::new()),
+            is_cut: false,
+            sent_until: now,
+            answered_until: now,
+            received: VecDeque::new(),
+            response: None,
+        });
+        connection.sent_until = connection.sent_until.max(now + latency);
+        connection.waiting.as_mut().unwrap().push_back((number, then));
+        let arrival = connection.sent_until;
+        self.at(arrival, move |simulation| simulation.arrive(id, frame));
+        self.at(now + timeout, move |simulation| simulation.give_up(id, number, R::KEY.name(), timeout));
+    }
+
+    /// Returns whether requests on a line would wait for an earlier one.
+    pub(super) fn is_busy(&self, line: Line) -> bool {
+        let connection = self.network.open.get(&line).and_then(|id| self.network.connections.get(id));
+        connection.and_then(|connection| connection.waiting.as_ref()).is_some_and(|waiting| !waiting.is_empty())
+    }
+
+    /// Closes a connection of a client, if it is open. Requests without an answer fail.
+    pub(super) fn close(&mut self, line: Line) {
+        if let Some(id) = self.network.open.get(&line).copied() {
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
+        }
+    }
+
+    /// Closes all connections of a client that is gone.
+    pub(super) fn hang_up(&mut self, client: usize) {
+        let open = self.network.open.iter().filter(|(line, _)| line.client == client);
+        for id in open.map(|(_, id)| *id).collect::<Vec<_>>() {
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
+        }
+    }
+
+    /// Breaks all connections of a broker.
+    pub(super) fn disconnect(&mut self, node: usize) {
+        let ids: Vec<u64> =
+            self.network.connections.iter().filter(|it| it.1.line.node == node).map(|it| *it.0).collect();
+        ids.into_iter().for_each(|id| self.end(id, true, None));
+    }
+
+    /// Breaks a connection chosen at random.
+    pub(super) fn disconnect_one(&mut self) {
+        if !self.network.open.is_empty() {
+            let at = self.cluster.one_of(self.network.open.len());
+            let id = *self.network.open.values().nth(at).unwrap();
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, None);
+        }
+    }
+
+    /// Ends a connection. All its callers get an error; the one of `late` gets that error.
+    fn end(&mut self, id: u64, is_cut: bool, mut late: Option<(u64, ClientError)>) {
+        let Some(connection) = self.network.connections.get_mut(&id) else { return };
+        connection.is_cut |= is_cut;
+        let line = connection.line;
+        let waiting = connection.waiting.take().unwrap_or_default();
+        self.network.open.retain(|_, open| *open != id);
+        if connection.is_cut {
+            self.network.connections.remove(&id);
+            self.network.held.remove(&id);
+        }
+        let closed = ClientError::disconnected(&format!("broker {}", line.node).into(), "closed");
+        for (number, then) in waiting {
+            let error = late.take_if(|late| late.0 == number).map_or_else(|| closed.clone(), |(_, error)| error);
+            self.at(self.now(), move |simulation| then(simulation, Err(error)));
+        }
+    }
+
+    /// Handles the end of a client's patience with a request.
+    fn give_up(&mut self, id: u64, number: u64, what: &'static str, timeout: Duration) {
+        let connection = self.network.connections.get(&id);
+        let waiting = connection.and_then(|connection| connection.waiting.as_ref());
+        if waiting.is_some_and(|waiting| waiting.iter().any(|(waiting, _)| *waiting == number)) {
+            let is_cut = self.cluster.chance(50);
+            self.end(id, is_cut, Some((number, ClientError::timeout(what, timeout))));
+        }
+    }
+
+    fn arrive(&mut self, id: u64, frame: Bytes) {
+        if let Some(connection) = self.network.connections.get_mut(&id) {
+            connection.received.push_back(frame);
+            self.serve(id);
+        }
+    }
+
+    /// Lets the broker handle the next request of a connection.
+    fn serve(&mut self, id: u64) {
+        let Some(connection) = self.network.connections.get_mut(&id) else { return };
+        let (node, now) = (connection.line.node, self.cluster.clock.monotonic());
+        if connection.response.is_some() || connection.received.is_empty() {
+            return;
+        }
+        let stalls_until = self.nodes[node].stalls_until;
+        if now < stalls_until {
+            return self.at(stalls_until, move |simulation| simulation.serve(id));
+        }
+        if let Some(frame) = connection.received.pop_front() {
+            self.is_late = connection.waiting.is_none();
+            let response = self.handle(node, frame);
+            if let Some(connection) = self.network.connections.get_mut(&id) {
+                connection.response = Some(response);
+                self.network.held.insert(id);
+                self.respond(id);
+            }
+        }
+    }
+
+    /// Sends the response that a broker owes, if it is ready.
+    fn respond(&mut self, id: u64) {
+        let owed = self.network.connections.get_mut(&id).and_then(|connection| connection.response.take());
+        let Some(mut response) = owed else { return };
+        let Some(frame) = response(self) else {
+            self.network.connections.get_mut(&id).unwrap().response = Some(response);
+            return;
+        };
+        let (latency, now) = (self.latency(), self.now());
+        self.network.held.remove(&id);
+        let connection = self.network.connections.get_mut(&id).unwrap();
+        connection.answered_until = connection.answered_until.max(now + latency);
+        let arrival = connection.answered_until;
+        self.at(arrival, move |simulation| {
+            let connection = simulation.network.connections.get_mut(&id);
+            let waiting = connection.and_then(|connection| connection.waiting.as_mut());
+            if let Some((_, then)) = waiting.and_then(VecDeque::pop_front) {
+                then(simulation, Ok(frame));
+            }
+        });
+        self.serve(id);
+    }
+
+    /// Sends the responses that have become ready.
+    pub(super) fn respond_all(&mut self) {
+        for id in self.network.held.clone() {
+            self.respond(id);
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! The client's producer: its real state machine, with a simple version of the sender that surrounds it in the real client
+//! (`client/producer/sender.rs`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_client::config::ProducerConfig;
+use strandline_client::metadata::ClusterView;
+use strandline_client::offsets::Committer;
+use strandline_client::producer::Record;
+use strandline_client::producer::accumulator::{Accumulator, Refused};
+use strandline_client::producer::coordinator::Transactions;
+use strandline_client::producer::delivery::Delivery;
+use strandline_client::producer::machine::{Machine, Outgoing};
+use strandline_client::producer::transaction::{Call, Request, Response, Transaction};
+use strandline_client::{ClientError, Result};
+use strandline_protocol::ErrorCode;
+use tokio::sync::oneshot;
+
+use super::consumer::{Offsets, REQUEST_TIMEOUT};
+use super::network::{Line, Purpose};
+use super::programs::TRANSACTION_TIMEOUT;
+use super::{Simulation, Wrong};
+
+/// What a program does after a call.
+type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
+
+pub(super) struct Producer {
+    accumulator: Arc<Accumulator>,
+    machine: Machine,
+    view: Arc<ClusterView>,
+    max_in_flight: usize,
+    /// The number of produce requests without an answer, by broker.
+    in_flight: BTreeMap<i32, usize>,
+    /// How often its next turn was planned; only the last plan counts.
+    turns: u64,
+    is_refreshing: bool,
+    /// The known coordinators: of its transactions, and of the group whose offsets it commits.
+    coordinators: [Option<usize>; 2],
+    /// The calls of the program that wait for their results.
+    calls: Vec<(oneshot::Receiver<Result<()>>, Then)>,
+    /// A commit or an abort that waits for the last records.
+    ending: Option<(bool, Then)>,
+    transactional_id: String,
+    since: Duration,
+    /// Whether an InitProducerId had no answer.
+    has_lost_epoch: bool,
+    /// When the open transaction began.
+    began: Option<Duration>,
+    /// How long its longest transaction was open.
+    longest: Duration,
+}
+
+impl Producer {
+    fn transactions(&self) -> &Transactions {
+        self.accumulator.transactions.as_ref().expect("the producer has a transactional id")
+    }
+
+    /// Returns whether it may have lost its epoch through the failures around it.
+    pub(super) fn may_be_fenced(&self, strays: &BTreeMap<String, Duration>, now: Duration) -> bool {
+        let stray = strays.get(&self.transactional_id);
+        self.was_open(now) >= TRANSACTION_TIMEOUT || self.has_lost_epoch || stray.is_some_and(|at| *at >= self.since)
+    }
+
+    /// Returns how long its longest transaction was open.
+    fn was_open(&self, now: Duration) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| now - began).max(self.longest)
+    }
+}
+
+impl Simulation {
+    pub(super) fn add_producer(&mut self, id: usize, config: ProducerConfig) {
+        let accumulator = Arc::new(Accumulator::new(config.clone(), self.cluster.clock.clone(), id as u64));
+        let max_in_flight = config.max_in_flight;
+        let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
+        let mut machine = Machine::new(accumulator.clone(), config, id as u64);
+        machine.forgets_failures = self.wrong == Wrong::ForgetsFailedRecords;
+        let producer = Producer {
+            accumulator,
+            machine,
+            view: self.view.clone(),
+            max_in_flight,
+            in_flight: BTreeMap::new(),
+            turns: 0,
+            is_refreshing: false,
+            coordinators: [None; 2],
+            calls: Vec::new(),
+            ending: None,
+            transactional_id,
+            since: self.now(),
+            has_lost_epoch: false,
+            began: None,
+            longest: Duration::ZERO,
+        };
+        self.producers.insert(id, producer);
+    }
+
+    /// Kills a producer. The calls that wait for it fail, so that its program starts again.
+    pub(super) fn end_producer(&mut self, id: usize) {
+        let Some(producer) = self.producers.remove(&id) else { return };
+        self.narrate(|| format!("producer {id} has ended"));
+        self.hang_up(id);
+        let calls = producer.calls.into_iter().map(|(_, then)| then);
+        for then in calls.chain(producer.ending.map(|(_, then)| then)) {
+            self.at(self.now(), move |simulation| then(simulation, Err(ClientError::Closed("producer"))));
+        }
+    }
+
+    /// Sends a record.
+    pub(super) fn send(&mut self, id: usize, topic: &str, partition: i32, value: &str) -> Result<Delivery> {
+        let count = self.count(topic);
+        let Some(producer) = self.producers.get(&id) else { return Err(ClientError::Closed("producer")) };
+        producer.accumulator.set_partitions(&topic.into(), count);
+        let record = Record { topic, partition: Some(partition), value: Some(value.as_bytes()), ..Record::default() };
+        let delivery = producer.accumulator.append(&record, || None).map_err(|refused| match refused {
+            Refused::Never(error) => error,
+            refused => panic!("{refused:?}"),
+        });
+        self.turn(id);
+        delivery
+    }
+
+    /// Lets a producer do what is due.
+    fn turn(&mut self, id: usize) {
+        let now = self.now();
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        if producer.accumulator.incomplete().is_empty()
+            && let Some((committed, then)) = producer.ending.take()
+        {
+            let result = producer.transactions().call(|transaction| transaction.end(committed, now));
+            producer.calls.push((result, then));
+        }
+        let Producer { machine, view, in_flight, max_in_flight, .. } = producer;
+        machine.turn(now, |_, _| None);
+        let mut outgoing = Vec::new();
+        loop {
+            let may_send = |node| in_flight.get(&node).is_none_or(|count| *count < *max_in_flight);
+            let requests = machine.requests(now, view, may_send);
+            if requests.is_empty() {
+                break;
+            }
+            requests.iter().for_each(|request| *in_flight.entry(request.node).or_default() += 1);
+            outgoing.extend(requests);
+        }
+        let (identity, call) = (machine.identity_request(now), machine.transaction_call(now));
+        let wake_at = machine.wake_at(now);
+        let wants_metadata = machine.take_news().wants_metadata;
+        let mut calls = std::mem::take(&mut producer.calls);
+        for (mut result, then) in std::mem::take(&mut calls) {
+            match result.try_recv() {
+                Ok(result) => self.at(now, move |simulation| then(simulation, result)),
+                Err(_) => calls.push((result, then)),
+            }
+        }
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        producer.calls = calls;
+        producer.turns += 1;
+        let turns = producer.turns;
+        // A transaction can end when its last record is done.
+        let can_end = producer.ending.is_some() && producer.accumulator.incomplete().is_empty();
+        if let Some(at) = wake_at.into_iter().chain(can_end.then_some(now)).min() {
+            self.at(at.max(now), move |simulation| simulation.turn_again(id, turns));
+        }
+        outgoing.into_iter().for_each(|request| self.send_batches(id, request));
+        if let Some(request) = identity {
+            let node = self.cluster.one_of(self.nodes.len());
+            let line = Line { client: id, node, purpose: Purpose::Main };
+            self.call(line, (&request, i16::MAX), REQUEST_TIMEOUT, move |simulation, answer| {
+                let now = simulation.now();
+                if let Some(producer) = simulation.producers.get_mut(&id) {
+                    producer.machine.identified(now, answer);
+                    simulation.turn(id);
+                }
+            });
+        }
+        if let Some(call) = call {
+            self.send_call(id, call);
+        }
+        if wants_metadata {
+            self.refresh(id);
+        }
+    }
+
+    fn turn_again(&mut self, id: usize, turns: u64) {
+        if self.producers.get(&id).is_some_and(|producer| producer.turns == turns) {
+            self.turn(id);
+        }
+    }
+
+    /// Requests the metadata.
+    fn refresh(&mut self, id: usize) {
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        if !std::mem::replace(&mut producer.is_refreshing, true) {
+            let latency = self.latency();
+            self.at(self.now() + latency + Duration::from_millis(100), move |simulation| {
+                let view = simulation.view.clone();
+                if let Some(producer) = simulation.producers.get_mut(&id) {
+                    (producer.is_refreshing, producer.view) = (false, view);
+                    simulation.turn(id);
+                }
+            });
+        }
+    }
+
+    fn send_batches(&mut self, id: usize, Outgoing { node, request, most, sent }: Outgoing) {
+        let line = Line { client: id, node: node as usize, purpose: Purpose::Main };
+        self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
+            let (now, wrong) = (simulation.now(), simulation.wrong);
+            let Some(producer) = simulation.producers.get_mut(&id) else { return };
+            let answer = answer.map_err(|error| match wrong {
+                // An error after which a batch is certainly not in the log.
+                Wrong::TrustsSilence => ClientError::kafka(ErrorCode::NOT_ENOUGH_REPLICAS, "silence"),
+                _ => error,
+            });
+            if let Some(count) = producer.in_flight.get_mut(&node) {
+                *count -= 1;
+            }
+            producer.machine.answered(now, sent, answer);
+            simulation.turn(id);
+        });
+    }
+
+    /// Sends a request of a transaction.
+    fn send_call(&mut self, id: usize, Call { mut request, most }: Call) {
+        let version = self.release.version(request.key(), most);
+        request.fit(version);
+        let (which, partition) = match request {
+            Request::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
+            _ => (0, self.cluster.transaction_coordinator()),
+        };
+        let is_init = matches!(request, Request::Init(_));
+        let known = self.producers[&id].coordinators[which];
+        let latency = self.latency();
+        let (now, current) = (self.now(), self.places[partition].node);
+        let Some(node) = known else {
+            // Looks up the coordinator first.
+            return self.at(now + latency, move |simulation| {
+                let Some(producer) = simulation.producers.get_mut(&id) else { return };
+                if simulation.nodes[current].is_up {
+                    producer.coordinators[which] = Some(current);
+                    simulation.send_call(id, Call { request, most });
+                } else {
+                    let error = ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator");
+                    simulation.call_answered(id, which, Err(error));
+                }
+            });
+        };
+        self.narrate(|| format!("producer {id} sends {request:?}"));
+        let line = Line { client: id, node, purpose: if which == 1 { Purpose::Group } else { Purpose::Main } };
+        macro_rules! ask {
+            ($request:expr, $response:path) => {
+                self.call(line, (&$request, version), REQUEST_TIMEOUT, move |simulation, answer| {
+                    if let Some(producer) = simulation.producers.get_mut(&id) {
+                        producer.has_lost_epoch |= is_init && answer.is_err();
+                    }
+                    simulation.call_answered(id, which, answer.map($response));
+                })
+            };
+        }
+        match request {
+            Request::Features(request) => ask!(request, Response::Features),
+            Request::Init(request) => ask!(request, Response::Init),
+            Request::AddPartitions(request) => ask!(request, Response::AddPartitions),
+            Request::AddOffsets(request) => ask!(request, Response::AddOffsets),
+            Request::CommitOffsets(request) => ask!(request, Response::CommitOffsets),
+            Request::End(request) => ask!(request, Response::End),
+        }
+    }
+
+    fn call_answered(&mut self, id: usize, which: usize, answer: Result<Response>) {
+        let (now, wrong) = (self.now(), self.wrong);
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, Response::error);
+        if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
+            producer.coordinators[which] = None;
+        }
+        let answer = answer.map_err(|error| match wrong {
+            // An error after which a request certainly has no effect.
+            Wrong::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
+            _ => error,
+        });
+        producer.machine.transaction_answered(now, answer);
+        self.turn(id);
+    }
+
+    /// Passes a call of the program to the transaction. `then` gets the result.
+    fn transact(
+        &mut self,
+        id: usize,
+        call: impl FnOnce(&Transactions, Duration) -> oneshot::Receiver<Result<()>>,
+        then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
+    ) {
+        let now = self.now();
+        match self.producers.get_mut(&id) {
+            Some(producer) => {
+                let result = call(producer.transactions(), now);
+                producer.calls.push((result, Box::new(then)));
+                self.turn(id);
+            }
+            None => self.at(now, move |simulation| then(simulation, Err(ClientError::Closed("producer")))),
+        }
+    }
+
+    /// Begins a transaction.
+    pub(super) fn begin(&mut self, id: usize, then: impl FnOnce(&mut Simulation, Result<()>) + 'static) {
+        let call = |transactions: &Transactions, now| transactions.call(|transaction| transaction.begin(now));
+        self.transact(id, call, move |simulation, begun| {
+            let now = simulation.now();
+            if let Some(producer) = simulation.producers.get_mut(&id) {
+                producer.longest = producer.was_open(now);
+                producer.began = begun.is_ok().then_some(now);
+            }
+            then(simulation, begun);
+        });
+    }
+
+    /// Adds the offsets of a group to the transaction.
+    pub(super) fn send_offsets(
+        &mut self,
+        id: usize,
+        committer: &Committer,
+        offsets: &Offsets,
+        then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
+    ) {
+        let call = |transactions: &Transactions, now| {
+            transactions.call(|transaction| transaction.send_offsets(committer, offsets, now))
+        };
+        self.transact(id, call, then);
+    }
+
+    /// Commits or aborts the transaction, when all its records are done.
+    pub(super) fn end_transaction(
+        &mut self,
+        id: usize,
+        committed: bool,
+        then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
+    ) {
+        let now = self.now();
+        let Some(producer) = self.producers.get_mut(&id) else {
+            return self.at(now, move |simulation| then(simulation, Err(ClientError::Closed("producer"))));
+        };
+        if let Err(error) = producer.transactions().pass(Transaction::close) {
+            return self.at(now, move |simulation| then(simulation, Err(error)));
+        }
+        if !committed {
+            producer.transactions().pass(Transaction::abandon);
+        }
+        let then: Then = Box::new(move |simulation, ended| {
+            let now = simulation.now();
+            if let Some(producer) = simulation.producers.get_mut(&id) {
+                producer.longest = producer.was_open(now);
+                producer.began = producer.began.filter(|_| ended.is_err());
+            }
+            then(simulation, ended);
+        });
+        producer.ending = Some((committed, then));
+        self.turn(id);
+    }
+
+    /// Returns whether the open transaction can only be aborted.
+    pub(super) fn must_abort(&self, id: usize) -> bool {
+        let producer = self.producers.get(&id);
+        producer.is_some_and(|producer| producer.transactions().pass(|transaction| transaction.must_abort()))
+    }
+}

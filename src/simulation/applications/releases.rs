@@ -1,0 +1,100 @@
+//! The releases of Apache Kafka that the simulated brokers stand for.
+
+use strandline_protocol::ApiKey;
+
+/// A release: what a client learns from it, and how it handles transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Release {
+    pub(super) name: &'static str,
+    /// The highest version of each API, if it is not that of the current release.
+    highest: &'static [(ApiKey, i16)],
+    /// `transaction.version`
+    pub(super) level: i16,
+    /// Whether leaders ask the coordinator whether a partition is in a transaction.
+    pub(super) verifies: bool,
+    /// Whether transactions can have the identity of a group's member.
+    pub(super) knows_members: bool,
+    /// Whether there are consumer groups (KIP-848).
+    pub(super) has_consumer_groups: bool,
+}
+
+/// All releases. The last one is the current one before its transactions were upgraded.
+pub(super) const RELEASES: [Release; 5] = [
+    Release {
+        name: "2.0",
+        highest: &[
+            (ApiKey::Produce, 6),
+            (ApiKey::OffsetCommit, 4),
+            (ApiKey::OffsetFetch, 4),
+            (ApiKey::JoinGroup, 3),
+            (ApiKey::Heartbeat, 2),
+            (ApiKey::LeaveGroup, 2),
+            (ApiKey::SyncGroup, 2),
+            (ApiKey::ApiVersions, 2),
+            (ApiKey::InitProducerId, 1),
+            (ApiKey::AddPartitionsToTxn, 1),
+            (ApiKey::AddOffsetsToTxn, 1),
+            (ApiKey::EndTxn, 1),
+            (ApiKey::TxnOffsetCommit, 1),
+        ],
+        level: 0,
+        verifies: false,
+        knows_members: false,
+        has_consumer_groups: false,
+    },
+    Release {
+        name: "2.8",
+        highest: &[
+            (ApiKey::Produce, 9),
+            (ApiKey::OffsetCommit, 8),
+            (ApiKey::OffsetFetch, 7),
+            (ApiKey::JoinGroup, 7),
+            (ApiKey::LeaveGroup, 4),
+            (ApiKey::ApiVersions, 3),
+            (ApiKey::InitProducerId, 4),
+            (ApiKey::AddPartitionsToTxn, 3),
+            (ApiKey::AddOffsetsToTxn, 3),
+            (ApiKey::EndTxn, 3),
+            (ApiKey::TxnOffsetCommit, 3),
+        ],
+        level: 0,
+        verifies: false,
+        knows_members: true,
+        has_consumer_groups: false,
+    },
+    Release {
+        name: "3.5",
+        highest: &[
+            (ApiKey::Produce, 9),
+            (ApiKey::OffsetCommit, 8),
+            (ApiKey::OffsetFetch, 8),
+            (ApiKey::ApiVersions, 3),
+            (ApiKey::InitProducerId, 4),
+            (ApiKey::AddPartitionsToTxn, 3),
+            (ApiKey::AddOffsetsToTxn, 3),
+            (ApiKey::EndTxn, 3),
+            (ApiKey::TxnOffsetCommit, 3),
+        ],
+        level: 0,
+        verifies: false,
+        knows_members: true,
+        has_consumer_groups: false,
+    },
+    Release { name: "4.4", highest: &[], level: 2, verifies: true, knows_members: true, has_consumer_groups: true },
+    Release {
+        name: "4.4 with transaction.version 0",
+        highest: &[],
+        level: 0,
+        verifies: true,
+        knows_members: true,
+        has_consumer_groups: true,
+    },
+];
+
+impl Release {
+    /// Returns the version in which a client sends a request that it can send up to version `most`.
+    pub(super) fn version(&self, key: ApiKey, most: i16) -> i16 {
+        let known = self.highest.iter().find(|(api, _)| *api == key);
+        known.map_or(key.spec().served.max, |(_, highest)| *highest).min(most)
+    }
+}

@@ -1,0 +1,447 @@
+//! The simulated brokers: their disks, their copies of the metadata, and how they replicate.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::watched::WatchedFs;
+use strandline_log::{Handles, LogConfig, LogDir, ReadError};
+use strandline_metadata::Image;
+use strandline_metadata::plan::{self, Heartbeat, Registration};
+use strandline_protocol::ErrorCode;
+use strandline_record::batches;
+use strandline_replica::{
+    FetchError, FetchFrom, FollowError, IsrRequest, IsrState, LeaderData, Partition, PartitionSpec, Position,
+    ReplicaFetch, ReplicaManager, Throttled,
+};
+
+use super::commits::Coordinator;
+use super::{CONTROLLER, MIN_IN_SYNC, NOW, TOPIC, World, Wrong};
+
+/// How many of its turns a follower waits for a response.
+const PATIENCE: usize = 8;
+/// The path of a broker's log dir. Each broker has a disk of its own.
+pub(super) const DATA: &str = "/data";
+
+/// A message in flight.
+pub(super) enum Message {
+    Fetch { from: NodeId, to: NodeId, at: Position, epoch: i64 },
+    Fetched { from: NodeId, to: NodeId, at: Position, answer: Answer },
+    AlterIsr { from: NodeId, epoch: i64, request: IsrRequest },
+    Granted { to: NodeId, id: TopicPartition, answer: Result<IsrState, ErrorCode> },
+}
+
+impl Message {
+    /// Returns the broker that receives the message.
+    fn to(&self) -> NodeId {
+        match self {
+            Message::Fetch { to, .. } | Message::Fetched { to, .. } | Message::Granted { to, .. } => *to,
+            Message::AlterIsr { .. } => CONTROLLER,
+        }
+    }
+}
+
+pub(super) enum Answer {
+    Records(LeaderData),
+    Diverging(i32, Offset),
+    OutOfRange(std::ops::Range<Offset>),
+    Refused,
+}
+
+/// A running broker.
+pub(super) struct Up {
+    pub(super) manager: ReplicaManager,
+    /// Whether a write to its disk has failed.
+    pub(super) failed: Arc<AtomicBool>,
+    isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrRequest>,
+    image: Image,
+    /// How much of the metadata log it has applied.
+    applied: usize,
+    pub(super) incarnation: Uuid,
+    /// The epoch of its registration, once it is registered.
+    pub(super) epoch: Option<i64>,
+    /// The epoch of its previous start if that was stopped cleanly, as its log dir records.
+    pub(super) previous_epoch: Option<i64>,
+    /// Whether it waits for a controlled shutdown.
+    pub(super) leaving: bool,
+    /// The position of its next fetch; `None` while a fetch is in flight, or before the first one.
+    position: Option<Position>,
+    /// How many more of its turns it waits before it sends its fetch again.
+    pub(super) patience: usize,
+    /// The coordinator of the group, while the broker leads and after the first request to it.
+    pub(super) coordinator: Option<Coordinator>,
+    /// The high watermark that readers saw, by leader epoch.
+    pub(super) shown: BTreeMap<i32, Offset>,
+}
+
+/// A machine. Its disk and its clock outlive its broker.
+pub(super) struct Node {
+    pub(super) fs: Arc<MemoryFs>,
+    pub(super) clock: Arc<ManualClock>,
+    /// The error of its wall clock.
+    pub(super) wrong: i64,
+    /// Whether its disk is full, or soon will be.
+    pub(super) full: bool,
+    /// The epoch with which its broker was stopped cleanly, until it is started again.
+    pub(super) stopped: Option<i64>,
+    /// How often its log dir got a new id.
+    pub(super) formatted: u8,
+    /// Whether its disk is slow, with everything that depends on it.
+    pub(super) slow: bool,
+    pub(super) up: Option<Up>,
+}
+
+impl Node {
+    pub(super) fn new() -> Node {
+        Node {
+            fs: Arc::new(MemoryFs::new()),
+            clock: ManualClock::new(NOW),
+            wrong: 0,
+            full: false,
+            stopped: None,
+            formatted: 0,
+            slow: false,
+            up: None,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn up(&mut self, id: NodeId) -> Option<&mut Up> {
+        self.nodes.get_mut(&id)?.up.as_mut()
+    }
+
+    pub(super) fn is_up(&self, id: NodeId) -> bool {
+        self.nodes[&id].up.is_some()
+    }
+
+    pub(super) fn partition(&self, id: NodeId) -> Option<Arc<Partition>> {
+        self.nodes[&id].up.as_ref()?.manager.get(TOPIC, 0)
+    }
+
+    /// Returns the wall clock time of a broker.
+    pub(super) fn wall(&self, id: NodeId) -> Timestamp {
+        NOW + self.nodes[&id].wrong
+    }
+
+    pub(super) fn monotonic(&self, id: NodeId) -> Duration {
+        self.nodes[&id].clock.monotonic()
+    }
+
+    pub(super) fn start(&mut self, id: NodeId) {
+        let node = self.nodes.get_mut(&id).unwrap();
+        // Before a restart, space is freed on the disk.
+        node.fs.fail_at(None);
+        (node.full, node.stopped) = (false, None);
+        let failed = Arc::new(AtomicBool::new(false));
+        let has_failed = failed.clone();
+        let fs = WatchedFs::of(node.fs.clone(), move |_, _| has_failed.store(true, Ordering::Relaxed));
+        let dir = LogDir::open(Handles::new(fs, 64), Path::new(DATA), "test").unwrap();
+        let previous_epoch = dir.previous_broker_epoch();
+        let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
+        let isr_requests = manager.isr_requests().unwrap();
+        node.up = Some(Up {
+            manager,
+            failed,
+            isr_requests,
+            image: Image::default(),
+            applied: 0,
+            incarnation: Uuid::random(),
+            epoch: None,
+            previous_epoch,
+            leaving: false,
+            position: None,
+            patience: 0,
+            coordinator: None,
+            shown: BTreeMap::new(),
+        });
+        self.trace(|| format!("{id} starts, stopped cleanly at {previous_epoch:?}"));
+    }
+
+    /// Registers the broker or sends a heartbeat. The broker may lead once it has applied its own registration.
+    pub(super) fn beat(&mut self, id: NodeId) {
+        if !self.reaches(id, CONTROLLER) || !self.reaches(CONTROLLER, id) {
+            return;
+        }
+        let Some(up) = self.nodes[&id].up.as_ref() else { return };
+        let (incarnation, previous_epoch) = (up.incarnation, up.previous_epoch);
+        if let Some(epoch) = up.epoch {
+            let is_caught_up = up.image.broker(id).is_some_and(|known| known.epoch == epoch);
+            let beat = Heartbeat { id, epoch, is_caught_up, want_fence: false, want_shut_down: up.leaving };
+            self.decide(None, |image| match plan::heartbeat(image, &beat) {
+                Ok((_, records)) => Ok(records),
+                Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
+            });
+            self.report_log_end(id, epoch);
+            let may_stop = self.controllers.image.broker(id).is_some_and(|known| known.fenced);
+            // If no broker takes over, it is stopped all the same, sooner or later.
+            if beat.want_shut_down && (may_stop || self.chance(5)) {
+                self.stop(id);
+            }
+            return;
+        }
+        // The response may be lost. The broker then sends the request again, and is found registered or is registered
+        // once more.
+        let known = self.controllers.image.broker(id).filter(|known| known.incarnation_id == incarnation);
+        if let Some(epoch) = known.map(|known| known.epoch)
+            && self.chance(80)
+        {
+            let up = self.up(id).unwrap();
+            up.epoch = Some(epoch);
+            up.manager.registered(epoch);
+            self.trace(|| format!("{id} has epoch {epoch}"));
+            return;
+        }
+        let hides = self.wrong == Wrong::ElectsTheLastLeader;
+        let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
+        log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
+        let has_lost_logs = !hides && self.up(id).unwrap().manager.has_lost_logs();
+        let mut registration = Registration {
+            incarnation_id: incarnation,
+            has_lost_logs,
+            ..Registration::new(id, ("localhost", 9092), log_dir)
+        };
+        registration.previous_epoch = previous_epoch.unwrap_or(-1);
+        if self.wrong == Wrong::HidesItsFall {
+            registration.previous_epoch = self.controllers.image.broker(id).map_or(-1, |known| known.epoch);
+        }
+        self.decide(None, |image| Ok(plan::register_broker(image, &registration, false).unwrap()));
+    }
+
+    /// Reports where the broker's log ends if the partition has no leader. The controller may then elect one.
+    fn report_log_end(&mut self, id: NodeId, epoch: i64) {
+        let (now, up) = (self.controllers.now, self.nodes[&id].up.as_ref().unwrap());
+        if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
+            return;
+        }
+        let ends: Vec<_> = plan::leaderless(&up.image, id).iter().map(|it| up.manager.log_end(it)).collect();
+        self.controllers.log_ends.report((id, epoch), &ends, now);
+        let (image, patience) = (&self.controllers.image, self.patience());
+        let records = match self.wrong {
+            Wrong::ElectsTheLastLeader => plan::elect_last_leader(image, id),
+            _ => self.controllers.log_ends.elect(image, id, patience, now),
+        };
+        if !records.is_empty() {
+            self.trace(|| format!("{id} reports {ends:?}, and a leader is elected"));
+            self.decide(None, |_| Ok(records));
+        }
+    }
+
+    /// Applies the next metadata changes. A broker that is far behind applies all but a few of those that it has
+    /// missed.
+    pub(super) fn receive_metadata(&mut self, id: NodeId) {
+        if !self.reaches(CONTROLLER, id) {
+            return;
+        }
+        let some = 1 + self.one_of(4);
+        let end = self.controllers.log.len();
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.as_mut()) else { return };
+        if up.applied == end {
+            return;
+        }
+        let to = (up.applied + 1).max(end.saturating_sub(some));
+        for record in self.controllers.log[up.applied..to].iter().flatten() {
+            up.image.apply(record).unwrap();
+        }
+        up.applied = to;
+        self.apply_metadata(id);
+    }
+
+    fn apply_metadata(&mut self, id: NodeId) {
+        let now = self.monotonic(id);
+        let min_in_sync = if self.wrong == Wrong::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
+        let (log, forgets) = (self.log.clone(), self.wrong == Wrong::ForgetsBatchesInFlight);
+        let up = self.up(id).unwrap();
+        let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
+        let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
+        // Its image from before the registration may be outdated, so until then it neither leads nor follows.
+        if !caught_up {
+            return;
+        }
+        if !spec.replicas.contains(&id) {
+            if up.manager.has(&spec.id) {
+                up.manager.apply(vec![spec]);
+                (up.position, up.patience) = (None, 0);
+                self.resign(id);
+                self.trace(|| format!("{id} has no replica any more"));
+            }
+            return;
+        }
+        let forgets = forgets && up.manager.get(TOPIC, 0).is_none();
+        let partition = match up.manager.open_blocking(spec.clone()) {
+            Ok(partition) => partition,
+            Err(error) => return self.stop_on(id, &error),
+        };
+        if forgets {
+            partition.with_log(|log| log.producers_mut().forget_history());
+        }
+        let before = partition.leader_epoch();
+        partition.apply(&spec, now);
+        if spec.leader_epoch != before || spec.leader == id {
+            up.position = None;
+            up.patience = 0;
+        }
+        let (leader, epoch) = (spec.leader, spec.leader_epoch);
+        let end = partition.log_end_offset();
+        self.resign(id);
+        self.trace(|| format!("{id} learns that {leader} leads in {epoch}, and ends at {end}"));
+    }
+
+    /// Sends a fetch to the broker's leader, if it is a follower.
+    pub(super) fn fetch(&mut self, id: NodeId) {
+        let Some(partition) = self.partition(id) else { return };
+        let (leader, now) = (partition.leader_id(), self.wall(id));
+        if leader < 0 || leader == id {
+            return;
+        }
+        let up = self.up(id).unwrap();
+        if up.patience > 0 {
+            up.patience -= 1;
+            return;
+        }
+        let epoch = up.epoch.unwrap();
+        let position = match up.position.take() {
+            Some(position) => position,
+            None => match partition.begin_following(now) {
+                Ok(position) => position,
+                Err(FollowError::Overtaken) => return,
+                Err(error) => return self.stop_on(id, &error),
+            },
+        };
+        up.patience = PATIENCE;
+        self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });
+    }
+
+    fn serve(&mut self, to: NodeId, from: NodeId, at: Position, epoch: i64) {
+        let now = self.monotonic(to);
+        let Some(partition) = self.partition(to) else { return };
+        let fetch_from = FetchFrom {
+            offset: at.offset,
+            current_leader_epoch: at.leader_epoch,
+            last_fetched_epoch: at.last_fetched_epoch,
+            max_bytes: 1 << (7 + self.one_of(6)),
+            min_one: true,
+            read_committed: false,
+        };
+        let replica = ReplicaFetch { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
+        let answer = match partition.fetch_as_replica(replica, fetch_from, now) {
+            Ok(fetched) => match fetched.diverging_epoch {
+                Some((epoch, end)) => Answer::Diverging(epoch, end),
+                None => Answer::Records(LeaderData {
+                    // The records are mapped memory of a disk that may be cut, so the message needs a copy.
+                    records: bytes::Bytes::copy_from_slice(&fetched.records),
+                    high_watermark: fetched.high_watermark,
+                    log_start_offset: fetched.log_start_offset,
+                }),
+            },
+            Err(FetchError::Read(ReadError::OffsetOutOfRange { .. })) => {
+                Answer::OutOfRange(partition.log_start_offset()..partition.log_end_offset())
+            }
+            Err(_) => Answer::Refused,
+        };
+        self.messages.push_back(Message::Fetched { from: to, to: from, at, answer });
+    }
+
+    fn take(&mut self, id: NodeId, at: Position, answer: Answer) {
+        let Some(partition) = self.partition(id) else { return };
+        let now = self.wall(id);
+        let done = match answer {
+            Answer::Records(data) if self.wrong == Wrong::RefusesAnEarlierBatch && begins_before(&data, &at) => {
+                Err(FollowError::Overtaken)
+            }
+            Answer::Records(data) => partition.append_fetched(&at, data, now),
+            Answer::Diverging(epoch, end) => {
+                self.trace(|| format!("{id} at {at:?} learns that epoch {epoch} ends at {end}"));
+                partition.truncate_diverging(&at, (epoch, end), now)
+            }
+            Answer::OutOfRange(log) if self.wrong == Wrong::BeginsAtTheEnd => {
+                partition.follow_within(&at, log.end..log.end, now)
+            }
+            Answer::OutOfRange(log) => partition.follow_within(&at, log, now),
+            Answer::Refused => Err(FollowError::Overtaken),
+        };
+        let position = match done {
+            Ok(position) => Some(position),
+            Err(FollowError::Overtaken) => None,
+            Err(FollowError::Refused(error)) => {
+                self.trace(|| format!("{id} cannot follow at {at:?}: {error}"));
+                None
+            }
+            Err(error) => return self.stop_on(id, &error),
+        };
+        let up = self.up(id).unwrap();
+        (up.patience, up.position) = (0, position);
+    }
+
+    pub(super) fn deliver(&mut self) {
+        if self.messages.is_empty() {
+            return;
+        }
+        // Messages mostly arrive in order, but not always.
+        let place = if self.chance(80) { 0 } else { self.one_of(self.messages.len()) };
+        let Some(message) = self.messages.remove(place) else { return };
+        if self.is_slow(message.to()) {
+            self.messages.push_back(message);
+            return;
+        }
+        match message {
+            Message::Fetch { from, to, at, epoch } if self.reaches(from, to) => self.serve(to, from, at, epoch),
+            Message::Fetched { from, to, at, answer } if self.reaches(from, to) => self.take(to, at, answer),
+            Message::AlterIsr { from, epoch, request } => {
+                if self.reaches(from, CONTROLLER) {
+                    self.decide_isr(from, epoch, request);
+                } else {
+                    let (to, id) = (from, request.id);
+                    self.messages.push_back(Message::Granted { to, id, answer: Err(ErrorCode::REQUEST_TIMED_OUT) });
+                }
+            }
+            Message::Granted { to, id, answer } => {
+                if let Some(up) = self.up(to) {
+                    up.manager.isr_answered(&id, answer);
+                }
+            }
+            Message::Fetch { .. } | Message::Fetched { .. } => {}
+        }
+    }
+
+    /// Returns whether a slow broker skips its work this time.
+    pub(super) fn is_slow(&mut self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.slow) && !self.chance(10)
+    }
+
+    pub(super) fn ask_controller(&mut self, id: NodeId) {
+        let Some(up) = self.up(id) else { return };
+        let Some(epoch) = up.epoch else { return };
+        while let Ok(request) = self.up(id).unwrap().isr_requests.try_recv() {
+            self.messages.push_back(Message::AlterIsr { from: id, epoch, request });
+        }
+    }
+}
+
+/// Returns whether the first batch of a response begins before the offset of its fetch.
+fn begins_before(data: &LeaderData, at: &Position) -> bool {
+    batches(&data.records).next().is_some_and(|batch| batch.unwrap().base_offset() < at.offset)
+}
+
+fn spec(image: &Image, local: NodeId, min_in_sync_replicas: i32, config: LogConfig) -> Option<PartitionSpec> {
+    let topic = image.topic(TOPIC)?;
+    let partition = topic.partitions.first()?;
+    Some(PartitionSpec {
+        id: TopicPartition::new(TOPIC, 0),
+        topic_id: topic.id,
+        local,
+        leader: partition.leader,
+        leader_epoch: partition.leader_epoch,
+        partition_epoch: partition.partition_epoch,
+        replicas: partition.replicas.clone(),
+        isr: partition.isr.clone(),
+        config,
+        min_in_sync_replicas,
+        throttled: Throttled::default(),
+    })
+}

@@ -1,0 +1,448 @@
+//! Simulated brokers for clients: each leads one partition, and the last two are also the coordinators of groups and of
+//! transactions. The logs, the coordinators and their loading are the real ones.
+//!
+//! A partition has a follower if [`Broker::replicated`] says so. It exists only as an older state of the leader's disk:
+//! that of its last fetch. If it becomes the leader, all later records are lost.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_broker::coordinators::loading::load;
+use strandline_broker::coordinators::shard::{Inbox, Shard, marker as marker_batch};
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, TopicPartition, Uuid};
+use strandline_config::Values;
+use strandline_coordinator::groups::offsets::FetchTopics;
+use strandline_coordinator::transactions::{Answer, Call, Marker};
+use strandline_coordinator::{
+    Coordinator, GroupShard, ReplyToken, StepOf, TransactionEnd, TransactionEnded, TransactionShard,
+};
+use strandline_log::fs::memory::{MemoryFs, choices};
+use strandline_log::{Admission, Guard, Handles, LogConfig, LogDir, Origin};
+use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord};
+use strandline_protocol::ErrorCode;
+use strandline_replica::{FetchFrom, Partition, PartitionSpec, ReplicaFetch, ReplicaManager, Throttled};
+use tokio::sync::oneshot;
+
+use super::NOW;
+
+const LEADER: NodeId = 1;
+const FOLLOWER: NodeId = 2;
+
+/// A machine. Its disk outlives its broker.
+pub(super) struct Broker {
+    id: TopicPartition,
+    fs: Arc<MemoryFs>,
+    epoch: LeaderEpoch,
+    config: LogConfig,
+    up: Option<(Arc<ReplicaManager>, Arc<Partition>)>,
+    /// If there is a follower, how many operations of the disk it has.
+    copied: Option<usize>,
+}
+
+/// A coordinator, and its requests to other brokers.
+pub(super) type Running<C> = (Arc<Shard<C>>, Inbox<C>);
+
+impl Broker {
+    pub(super) fn new(topic: &str, partition: i32) -> Broker {
+        let id = TopicPartition::new(topic, partition);
+        let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
+        Broker { id, fs: Arc::new(MemoryFs::new()), epoch: 0, config, up: None, copied: None }
+    }
+
+    /// Returns the same broker, whose log has this configuration.
+    pub(super) fn with_config(self, config: LogConfig) -> Broker {
+        Broker { config, ..self }
+    }
+
+    /// Creates a broker whose partition has a follower.
+    pub(super) fn replicated(topic: &str, partition: i32) -> Broker {
+        Broker { copied: Some(0), ..Broker::new(topic, partition) }
+    }
+
+    pub(super) fn id(&self) -> &TopicPartition {
+        &self.id
+    }
+
+    /// Returns its partitions, if the broker runs.
+    pub(super) fn manager(&self) -> Option<Arc<ReplicaManager>> {
+        self.up.as_ref().map(|(manager, _)| manager.clone())
+    }
+
+    /// Returns its disk.
+    pub(super) fn disk(&self) -> Arc<MemoryFs> {
+        self.fs.clone()
+    }
+
+    /// Returns the leader epoch of the last start.
+    pub(super) fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    /// Returns the partition, if the broker runs.
+    pub(super) fn partition(&self) -> Option<Arc<Partition>> {
+        self.up.as_ref().map(|(_, partition)| partition.clone())
+    }
+
+    pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
+        self.epoch += 1;
+        let dir = LogDir::open(Handles::new(self.fs.clone(), 64), Path::new("/data"), "test").unwrap();
+        let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
+        let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
+        let spec = PartitionSpec {
+            id: self.id.clone(),
+            topic_id: topic_id(&self.id.topic),
+            local: LEADER,
+            leader: LEADER,
+            leader_epoch: self.epoch,
+            partition_epoch: self.epoch,
+            isr: replicas.clone(),
+            replicas,
+            config: self.config.clone(),
+            min_in_sync_replicas: 1,
+            throttled: Throttled::default(),
+        };
+        let partition = manager.open_blocking(spec).unwrap();
+        self.up = Some((Arc::new(manager), partition.clone()));
+        partition
+    }
+
+    /// Kills the broker. Its last writes are on its disk.
+    pub(super) fn kill(&mut self) {
+        self.up = None;
+    }
+
+    /// Lets the follower fetch all records, if there is one.
+    pub(super) fn replicate(&mut self, now: Duration) {
+        let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.copied) else { return };
+        let from = FetchFrom {
+            offset: partition.log_end_offset(),
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            max_bytes: 1,
+            min_one: false,
+            read_committed: false,
+        };
+        let follower = ReplicaFetch { node: FOLLOWER, broker_epoch: -1, log_start_offset: 0 };
+        partition.fetch_as_replica(follower, from, now).unwrap();
+        *copied = self.fs.operations();
+    }
+
+    /// Makes the follower the leader. Its broker must be started next.
+    pub(super) fn fail_over(&mut self) {
+        self.up = None;
+        if let Some(copied) = &mut self.copied {
+            // The last choice keeps all operations up to this one.
+            self.fs = Arc::new(self.fs.crash(*copied, &mut |count| count - 1));
+            *copied = self.fs.operations();
+        }
+    }
+}
+
+/// Returns the id of a topic.
+pub(super) fn topic_id(topic: &str) -> Uuid {
+    Uuid([topic.bytes().fold(7, u8::wrapping_add); 16])
+}
+
+/// Loads a coordinator from its partition.
+pub(super) fn coordinator<C: Coordinator>(
+    partition: Arc<Partition>,
+    clock: &Arc<ManualClock>,
+    image: &Image,
+) -> Running<C> {
+    let none: [(&str, &str); 0] = [];
+    let mut machine = C::configured(&Values::broker(none).unwrap().0);
+    let epoch = partition.leader_epoch();
+    load(&partition, epoch, &mut machine).unwrap();
+    let (shard, inbox) = Shard::new(machine, partition, clock.clone());
+    shard.step(clock.now(), |machine, now| machine.on_metadata(image, &[], now));
+    shard.step(clock.now(), |machine, now| machine.on_loaded(epoch, now));
+    (shard, inbox)
+}
+
+/// Does the work of a coordinator that is due.
+fn keep_time<C: Coordinator>(running: Option<&Running<C>>, now: i64) {
+    let Some((shard, _)) = running else { return };
+    while shard.look(Coordinator::next_deadline).unwrap().is_some_and(|deadline| deadline <= now) {
+        shard.step(now, C::on_time);
+    }
+}
+
+/// The brokers, their clock, and the random choices of a simulation.
+pub(super) struct Cluster {
+    choose: Box<dyn FnMut(usize) -> usize>,
+    pub(super) clock: Arc<ManualClock>,
+    pub(super) brokers: Vec<Broker>,
+    pub(super) image: Arc<Image>,
+    transactions: Option<Running<TransactionShard>>,
+    groups: Option<Running<GroupShard>>,
+    /// The markers on their way to the partitions.
+    markers: Vec<Marker>,
+    /// The transactional ids whose end the coordinator writes again.
+    resting: Vec<String>,
+    next_id: ProducerId,
+    next_token: u64,
+    /// What happened.
+    pub(super) story: Vec<String>,
+}
+
+impl Cluster {
+    /// Starts brokers for the partitions of `data`, and two for the coordinators. `level` is `transaction.version`.
+    pub(super) fn new(seed: u64, data: Vec<Broker>, level: i16) -> Cluster {
+        let mut cluster = Cluster {
+            choose: Box::new(choices(seed)),
+            clock: ManualClock::new(NOW),
+            image: Arc::new(image(&data, level)),
+            brokers: data,
+            transactions: None,
+            groups: None,
+            markers: Vec::new(),
+            resting: Vec::new(),
+            next_id: 100,
+            next_token: 0,
+            story: Vec::new(),
+        };
+        let internal = ["__consumer_offsets", "__transaction_state"];
+        cluster.brokers.extend(internal.map(|topic| Broker::new(topic, 0)));
+        cluster.start_all();
+        cluster
+    }
+
+    /// The broker with the group coordinator.
+    pub(super) fn group_coordinator(&self) -> usize {
+        self.brokers.len() - 2
+    }
+
+    /// The broker with the transaction coordinator.
+    pub(super) fn transaction_coordinator(&self) -> usize {
+        self.brokers.len() - 1
+    }
+
+    pub(super) fn one_of(&mut self, count: usize) -> usize {
+        (self.choose)(count)
+    }
+
+    pub(super) fn chance(&mut self, percent: usize) -> bool {
+        self.one_of(100) < percent
+    }
+
+    pub(super) fn trace(&mut self, event: String) {
+        self.story.push(event);
+    }
+
+    pub(super) fn now(&self) -> i64 {
+        self.clock.now()
+    }
+
+    pub(super) fn start_all(&mut self) {
+        for broker in 0..self.brokers.len() {
+            if self.brokers[broker].partition().is_none() {
+                self.start(broker);
+            }
+        }
+    }
+
+    pub(super) fn start(&mut self, broker: usize) {
+        let partition = self.brokers[broker].start(&self.clock);
+        let ends = (partition.high_watermark(), partition.log_end_offset());
+        self.trace(format!("broker {broker} starts, with high watermark and end {ends:?}"));
+        if broker == self.group_coordinator() {
+            self.groups = Some(coordinator(partition, &self.clock, &self.image));
+        } else if broker == self.transaction_coordinator() {
+            self.transactions = Some(coordinator(partition, &self.clock, &self.image));
+        }
+        self.take_calls();
+    }
+
+    /// Kills a broker. Its last writes are on its disk.
+    pub(super) fn kill(&mut self, broker: usize) {
+        self.trace(format!("broker {broker} is killed"));
+        self.brokers[broker].kill();
+        if broker == self.group_coordinator() {
+            self.groups = None;
+        } else if broker == self.transaction_coordinator() {
+            self.transactions = None;
+            self.resting.clear();
+            // The requests of the last coordinator may still arrive.
+            let mut markers = std::mem::take(&mut self.markers);
+            markers.retain(|_| self.chance(50));
+            self.markers = markers;
+        }
+    }
+
+    fn token(&mut self) -> ReplyToken {
+        self.next_token += 1;
+        ReplyToken(self.next_token)
+    }
+
+    /// Sends a request to the group coordinator.
+    ///
+    /// # Errors
+    /// NOT_COORDINATOR if it does not run.
+    pub(super) fn ask_groups(
+        &mut self,
+        ask: impl FnOnce(&mut GroupShard, ReplyToken, i64) -> StepOf<GroupShard>,
+    ) -> Result<oneshot::Receiver<<GroupShard as Coordinator>::Reply>, ErrorCode> {
+        let token = self.token();
+        let (shard, _) = self.groups.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
+        Ok(shard.ask(token, ask))
+    }
+
+    /// Sends a request to the transaction coordinator.
+    ///
+    /// # Errors
+    /// NOT_COORDINATOR if it does not run.
+    pub(super) fn ask_transactions(
+        &mut self,
+        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> StepOf<TransactionShard>,
+    ) -> Result<oneshot::Receiver<<TransactionShard as Coordinator>::Reply>, ErrorCode> {
+        let token = self.token();
+        let (shard, _) = self.transactions.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
+        let reply = shard.ask(token, ask);
+        self.take_calls();
+        Ok(reply)
+    }
+
+    /// Reads from the group coordinator, if it runs.
+    pub(super) fn look_at_groups<R>(&self, look: impl FnOnce(&GroupShard) -> R) -> Option<R> {
+        self.groups.as_ref().map(|(groups, _)| groups.look(look).unwrap())
+    }
+
+    /// Reads from the transaction coordinator, if it runs.
+    pub(super) fn look_at_transactions<R>(&self, look: impl FnOnce(&TransactionShard) -> R) -> Option<R> {
+        self.transactions.as_ref().map(|(transactions, _)| transactions.look(look).unwrap())
+    }
+
+    /// Returns a new producer id.
+    pub(super) fn new_producer_id(&mut self) -> ProducerId {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    /// Receives the requests of the transaction coordinator to other brokers.
+    fn take_calls(&mut self) {
+        while let Some((shard, inbox)) = &mut self.transactions
+            && let Ok(call) = inbox.calls.try_recv()
+        {
+            match call {
+                Call::WriteMarker(marker) => self.markers.push(marker),
+                Call::Rest(id) => self.resting.push(id),
+                Call::AllocateProducerId => {
+                    self.next_id += 1;
+                    let answer = Answer::ProducerId(Ok(self.next_id));
+                    shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
+                }
+            }
+        }
+    }
+
+    fn answer(&mut self, answer: Answer) {
+        if let Some((shard, _)) = &self.transactions {
+            shard.step(self.now(), |machine, now| machine.on_answer(answer, now));
+        }
+        self.take_calls();
+    }
+
+    /// Returns whether there are markers that were not written yet.
+    pub(super) fn has_markers(&self) -> bool {
+        !self.markers.is_empty() || !self.resting.is_empty()
+    }
+
+    /// Delivers one of the markers. It is sent again if it cannot be written, or if the response is lost.
+    pub(super) fn deliver_marker(&mut self) {
+        if let Some(id) = self.resting.pop() {
+            self.answer(Answer::Rested(id));
+        }
+        if self.markers.is_empty() {
+            return;
+        }
+        let at = self.one_of(self.markers.len());
+        let marker = self.markers[at].clone();
+        let code = self.write_marker(&marker);
+        self.trace(format!("{marker:?}: {code}"));
+        let is_done = matches!(
+            code,
+            ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::TRANSACTION_COORDINATOR_FENCED
+        );
+        if is_done && self.chance(90) {
+            self.markers.swap_remove(at);
+            // A response to an earlier coordinator is lost.
+            if marker.coordinator_epoch == self.brokers[self.transaction_coordinator()].epoch {
+                self.answer(Answer::Marked(marker));
+            }
+        }
+    }
+
+    fn write_marker(&mut self, marker: &Marker) -> ErrorCode {
+        let Marker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
+        let end = TransactionEnd { producer, committed, coordinator_epoch, version };
+        if partition == self.brokers[self.group_coordinator()].id {
+            let pending = self.ask_groups(|groups, token, _| groups.end_transaction(token.into(), end));
+            let Ok(mut reply) = pending else { return ErrorCode::NOT_COORDINATOR };
+            let TransactionEnded(code) = reply.try_recv().unwrap().try_into().unwrap();
+            return code;
+        }
+        let now = self.now();
+        let broker = self.brokers.iter_mut().find(|broker| broker.id == partition).unwrap();
+        let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
+        let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: version };
+        let appended = found.append_admitted(marker_batch(&end, now).unwrap(), admission, now, true);
+        broker.replicate(self.clock.monotonic());
+        appended.map_or_else(|error| error.code(), |_| ErrorCode::NONE)
+    }
+
+    /// Delivers markers until there are none.
+    pub(super) fn deliver_all(&mut self) {
+        while self.has_markers() {
+            self.deliver_marker();
+        }
+    }
+
+    /// Lets time pass, and the coordinators do what is due.
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.clock.advance(time);
+        let now = self.now();
+        keep_time(self.transactions.as_ref(), now);
+        keep_time(self.groups.as_ref(), now);
+        self.take_calls();
+    }
+
+    /// Returns when a coordinator has work to do, on the monotonic clock.
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
+        let groups = self.look_at_groups(Coordinator::next_deadline).flatten();
+        let transactions = self.look_at_transactions(Coordinator::next_deadline).flatten();
+        let next = groups.into_iter().chain(transactions).min()?;
+        Some(Duration::from_millis(u64::try_from(next - NOW).unwrap_or(0)))
+    }
+
+    /// Returns the offset that a group has committed, or `None` while a transaction may change it.
+    pub(super) fn stable_offset(&self, group: &str, topic: &str, partition: i32) -> Option<i64> {
+        let read = |groups: &GroupShard| {
+            let topics = FetchTopics::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![partition])]);
+            let fetched = groups.fetch_offsets(group, &topics);
+            let offset = fetched.first().and_then(|(_, found)| found[0].1.as_ref()).map_or(-1, |found| found.offset);
+            (!groups.is_unstable(group, topic, partition)).then_some(offset)
+        };
+        self.look_at_groups(read).flatten()
+    }
+}
+
+/// Returns the metadata of the cluster: the level of its transactions, and its topics.
+pub(super) fn image(data: &[Broker], level: i16) -> Image {
+    let mut image = Image::default();
+    if level > 0 {
+        let level = FeatureLevelRecord { name: "transaction.version".into(), feature_level: level };
+        image.apply(&MetadataRecord::FeatureLevel(level)).unwrap();
+    }
+    for TopicPartition { topic, partition } in data.iter().map(Broker::id) {
+        let id = topic_id(topic);
+        if *partition == 0 {
+            image.apply(&MetadataRecord::Topic(TopicRecord { name: topic.as_str().into(), topic_id: id })).unwrap();
+        }
+        let record = PartitionRecord { partition_id: *partition, topic_id: id, leader: LEADER, ..Default::default() };
+        image.apply(&MetadataRecord::Partition(record)).unwrap();
+    }
+    image
+}

@@ -1,0 +1,191 @@
+//! A simulated group that commits offsets through any broker that considers itself the coordinator. It uses the real
+//! coordinator with its loading and its records, in the partition under test. Only the loop differs: pending writes are
+//! checked after each step.
+//!
+//! The group commits 0, 1, 2 and so on, and waits for each response before the next commit. It gives up after a
+//! timeout, or when its coordinator is gone. An acknowledged commit must be there when the next leader is asked: either
+//! the last one, or a later one whose response was lost.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strandline_broker::coordinators::loading::{load, replay};
+use strandline_broker::coordinators::shard::batch;
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Uuid};
+use strandline_config::Values;
+use strandline_coordinator::groups::offsets::{CommitPartition, CommitRequest, CommitTopic, FetchTopics};
+use strandline_coordinator::records::Record;
+use strandline_coordinator::{Coordinator as _, GroupConfig, GroupShard, Reply, ReplyToken, Step, Write, WriteId};
+use strandline_log::AppendError;
+use strandline_protocol::ErrorCode;
+use strandline_replica::{Partition, Replication, WriteError};
+
+use super::{NODES, World, Wrong};
+
+const GROUP: &str = "pilots";
+
+/// The producer id that represents commits in the checks.
+const COMMITS: i64 = -2;
+
+/// The coordinator on a broker.
+pub(super) struct Coordinator {
+    groups: GroupShard,
+    partition: Arc<Partition>,
+    /// The leader epoch for which it was loaded.
+    epoch: LeaderEpoch,
+    /// Writes that wait for replication, with their offsets, in order.
+    under_way: VecDeque<(WriteId, Offset, Option<Replication>)>,
+    /// The offset of the last write.
+    written: Offset,
+}
+
+/// The consumer of the group.
+#[derive(Debug, Default)]
+pub(super) struct Committer {
+    /// The next offset to commit.
+    next: Offset,
+    /// The commit without a response, and its broker.
+    waits: Option<(Offset, NodeId)>,
+    /// The last acknowledged commit, and the offset of its record.
+    pub(super) committed: Option<(Offset, Offset)>,
+}
+
+impl Committer {
+    /// Handles a broker that is gone or no longer the coordinator.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.waits.take_if(|(_, waits_for)| *waits_for == node);
+    }
+}
+
+/// Returns the content of a commit's record in the format of the other records' values.
+pub(super) fn commit_value(key: &[u8], value: Option<&[u8]>) -> String {
+    let record = Record::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
+    match record {
+        Ok(Some(Record::Offset { value: Some(committed), .. })) => format!("{COMMITS}:{}", committed.offset),
+        other => panic!("{other:?} is no commit"),
+    }
+}
+
+impl World {
+    /// Commits an offset, unless the group still waits for a response.
+    pub(super) fn commit_offset(&mut self) {
+        if self.committer.waits.is_some() && self.chance(90) {
+            return;
+        }
+        let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
+        let leaders: Vec<NodeId> = NODES.into_iter().filter(leads).collect();
+        if leaders.is_empty() {
+            return;
+        }
+        let node = leaders[self.one_of(leaders.len())];
+        let (offset, now) = (self.committer.next, self.wall(node));
+        self.committer.next += 1;
+        self.committer.waits = Some((offset, node));
+        let token = ReplyToken(u64::try_from(offset).unwrap());
+        let step = self.coordinate(node).groups.commit(token.into(), request(offset), now);
+        self.take_step(node, step);
+    }
+
+    /// Returns the coordinator on a broker that considers itself the leader. Loads it if necessary.
+    fn coordinate(&mut self, node: NodeId) -> &mut Coordinator {
+        let (partition, now, wrong) = (self.partition(node).unwrap(), self.wall(node), self.wrong);
+        let epoch = partition.leader_epoch();
+        self.up(node).unwrap().coordinator.get_or_insert_with(|| {
+            let none: [(&str, &str); 0] = [];
+            let mut groups = GroupShard::new(GroupConfig::new(&Values::broker(none).unwrap().0));
+            match wrong {
+                Wrong::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
+                _ => load(&partition, epoch, &mut groups),
+            }
+            .unwrap();
+            assert_eq!(groups.on_loaded(0, now), Step::default(), "a group without members does not wait");
+            Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 }
+        })
+    }
+
+    /// Drops a coordinator whose broker no longer leads, or leads in another epoch.
+    pub(super) fn resign(&mut self, node: NodeId) {
+        let led = self.partition(node).filter(|partition| partition.is_leader()).map(|it| it.leader_epoch());
+        if let Some(up) = self.up(node)
+            && up.coordinator.take_if(|coordinator| Some(coordinator.epoch) != led).is_some()
+        {
+            self.committer.forget(node);
+        }
+    }
+
+    /// Delivers the replies of a step, and performs its writes.
+    fn take_step(&mut self, node: NodeId, step: Step) {
+        for (token, reply) in step.replies {
+            self.commit_answered(node, token, &reply);
+        }
+        for Write { id, records, .. } in step.writes {
+            let now = self.wall(node);
+            let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut()) else { return };
+            match coordinator.partition.append_for_all(batch::<GroupShard>(&records, now).unwrap(), now) {
+                Ok((appended, replication)) => {
+                    coordinator.under_way.push_back((id, appended.first_offset, replication));
+                }
+                Err(WriteError::Log(AppendError::Storage(error))) => return self.stop_on(node, &error),
+                Err(error) => {
+                    let step = coordinator.groups.on_written(id, Err(error.code()), now);
+                    self.take_step(node, step);
+                }
+            }
+        }
+    }
+
+    fn commit_answered(&mut self, node: NodeId, token: ReplyToken, reply: &Reply) {
+        let Reply::Commit(reply) = reply else { panic!("a commit is answered with {reply:?}") };
+        let (error, offset) = (reply.topics[0].1[0].1, Offset::try_from(token.0).unwrap());
+        if self.committer.waits != Some((offset, node)) {
+            return;
+        }
+        self.committer.waits = None;
+        if error == ErrorCode::NONE {
+            let at = self.up(node).and_then(|up| up.coordinator.as_ref()).map(|it| it.written).unwrap();
+            self.committer.committed = Some((offset, at));
+            self.seen.committed += 1;
+            self.trace(|| format!("{node} has committed {offset}, at {at}"));
+        }
+    }
+
+    /// Processes the results of pending commits.
+    pub(super) fn settle_commits(&mut self) {
+        for node in NODES {
+            let now = self.wall(node);
+            while let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut())
+                && let Some((id, at, replication)) = coordinator.under_way.front().copied()
+                && let Some(end) = replication.map_or(Some(Ok(())), |append| coordinator.partition.replicated(append))
+            {
+                coordinator.under_way.pop_front();
+                coordinator.written = at;
+                let step = coordinator.groups.on_written(id, end, now);
+                self.take_step(node, step);
+            }
+        }
+    }
+
+    /// Checks that every leader has the acknowledged commit.
+    pub(super) fn check_commits(&mut self) {
+        let Some((offset, _)) = self.committer.committed else { return };
+        for node in NODES.into_iter().filter(|node| self.truly_leads(*node)).collect::<Vec<_>>() {
+            let fetched = self.coordinate(node).groups.fetch_offsets(GROUP, &FetchTopics::All);
+            let found = fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|it| it.offset);
+            assert!(found >= Some(offset), "{offset} was committed, and {node}, where it is {found:?}, lacks it");
+        }
+    }
+}
+
+fn request(offset: Offset) -> CommitRequest {
+    let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
+    CommitRequest {
+        group_id: GROUP.into(),
+        generation_id: -1,
+        member_id: String::new(),
+        group_instance_id: None,
+        knows_member_epochs: true,
+        retention_time_ms: -1,
+        topics: vec![CommitTopic { name: "flights".into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+    }
+}

@@ -1,0 +1,228 @@
+//! The simulated controllers: one metadata log that a majority of them has, and an active controller that appends to
+//! it.
+//!
+//! ```text
+//!   request --> proposed --(a majority has it)--> committed --> brokers, each at its own pace; the response
+//!                  |
+//!                  +--(the active controller crashes)--> committed all the same, but without a response; or lost
+//! ```
+//! One proposal is in flight at a time, and it is based on the image of all those before it. `controller` and Raft
+//! ensure this, and that there is one log, and their own tests cover it. Here both are assumed. A new active controller
+//! builds its image from a snapshot and the log after it, and this must equal every other image.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_metadata::image::PartitionImage;
+use strandline_metadata::plan::{self, AlterIsr, LogEnds};
+use strandline_metadata::{Image, MetadataRecord};
+use strandline_protocol::ErrorCode;
+use strandline_replica::{IsrRequest, IsrState};
+
+use super::brokers::Message;
+use super::{TOPIC, World};
+
+/// The metadata log, and the state of the active controller.
+#[derive(Default)]
+pub(super) struct Controllers {
+    /// The image after all records of the log.
+    pub(super) image: Image,
+    pub(super) log: Vec<Vec<MetadataRecord>>,
+    /// The term of the active controller, or of the last one.
+    term: u32,
+    crashed: bool,
+    /// The time of the controllers.
+    pub(super) now: Duration,
+    /// What the brokers have reported to the active controller.
+    pub(super) log_ends: LogEnds,
+    under_way: Option<Decision>,
+    /// The image as records, and how much of the log it includes.
+    snapshot: (usize, Vec<MetadataRecord>),
+}
+
+/// A proposal that is not committed yet.
+struct Decision {
+    records: Vec<MetadataRecord>,
+    /// The broker that requested a new ISR, and waits for the response.
+    requester: Option<(NodeId, TopicPartition)>,
+}
+
+impl Controllers {
+    /// Returns whether there is no uncommitted proposal.
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.is_none()
+    }
+
+    /// Returns the current image and those that may follow soon: with the proposal in flight, with `more`, and with ISR
+    /// requests that may arrive.
+    pub(super) fn images(&self, messages: &VecDeque<Message>, more: &[MetadataRecord]) -> Vec<Image> {
+        let with = |image: &Image, records: &[MetadataRecord]| {
+            let mut image = image.clone();
+            records.iter().for_each(|record| image.apply(record).unwrap());
+            image
+        };
+        let mut images = vec![self.image.clone()];
+        images.extend(self.under_way.as_ref().map(|decision| with(&self.image, &decision.records)));
+        if !more.is_empty() {
+            images.push(with(&self.image, more));
+        }
+        for at in 0..images.len() {
+            for message in messages {
+                if let Message::AlterIsr { from, epoch, request } = message
+                    && let Ok(records) = plan::alter_isr(&images[at], &alteration(*from, *epoch, request))
+                {
+                    images.push(with(&images[at], &records));
+                }
+            }
+        }
+        images
+    }
+
+    /// Returns whether a new proposal can be made now.
+    fn may_decide(&self) -> bool {
+        !self.crashed && self.under_way.is_none()
+    }
+}
+
+impl World {
+    /// Lets the active controller make a proposal, if there is one and it is not busy. Returns whether it did. The
+    /// proposal may be committed at once.
+    pub(super) fn decide(
+        &mut self,
+        requester: Option<(NodeId, TopicPartition)>,
+        plan: impl FnOnce(&Image) -> Result<Vec<MetadataRecord>, ErrorCode>,
+    ) -> bool {
+        if !self.controllers.may_decide() {
+            return false;
+        }
+        match plan(&self.controllers.image) {
+            Ok(records) => {
+                self.controllers.under_way = Some(Decision { records, requester });
+                if self.chance(70) {
+                    self.agree();
+                }
+            }
+            Err(code) => {
+                if let Some((to, id)) = requester {
+                    self.messages.push_back(Message::Granted { to, id, answer: Err(code) });
+                }
+            }
+        }
+        true
+    }
+
+    /// Commits the proposal in flight.
+    pub(super) fn agree(&mut self) {
+        let Some(Decision { records, requester }) = self.controllers.under_way.take() else { return };
+        self.commit(records);
+        if let Some((to, id)) = requester {
+            let partition = self.controllers.image.partition(TOPIC, 0).unwrap();
+            let answer = Ok(IsrState {
+                leader_epoch: partition.leader_epoch,
+                partition_epoch: partition.partition_epoch,
+                isr: partition.isr.clone(),
+            });
+            self.messages.push_back(Message::Granted { to, id, answer });
+        }
+    }
+
+    /// Appends records to the committed log.
+    pub(super) fn commit(&mut self, records: Vec<MetadataRecord>) {
+        if records.is_empty() {
+            return;
+        }
+        let before = self.controllers.image.partition(TOPIC, 0).cloned();
+        records.iter().for_each(|record| self.controllers.image.apply(record).unwrap());
+        self.controllers.log.push(records);
+        let Some(now) = self.controllers.image.partition(TOPIC, 0).cloned() else { return };
+        let (leader, epoch) = (now.leader, now.leader_epoch);
+        let PartitionImage { replicas, isr, eligible, last_known_eligible, .. } = &now;
+        self.trace(|| {
+            let last = last_known_eligible;
+            format!(
+                "it is agreed: {leader} leads {replicas:?} in {epoch}, in sync {isr:?}, eligible {eligible:?}, last leader {last:?}"
+            )
+        });
+        let Some(before) = before else { return };
+        let is_elsewhere = before.replicas.iter().any(|node| !now.replicas.contains(node));
+        self.seen.moved += usize::from(is_elsewhere);
+        if leader >= 0 && before.leader != leader {
+            self.seen.eligible_led += usize::from(before.eligible.contains(&leader));
+            self.seen.longest_led += usize::from(before.needs_recovery());
+        }
+        if leader >= 0 {
+            let known = *self.led.entry(epoch).or_insert(leader);
+            assert_eq!(known, leader, "two leaders in epoch {epoch}");
+        }
+    }
+
+    /// Crashes the active controller. Its proposal is committed if a majority has it, and otherwise lost. There is no
+    /// response.
+    pub(super) fn crash_controller(&mut self) {
+        if self.controllers.crashed {
+            return;
+        }
+        self.controllers.crashed = true;
+        let term = self.controllers.term;
+        self.trace(|| format!("the controller of term {term} crashes"));
+        if let Some(Decision { records, requester }) = self.controllers.under_way.take() {
+            let survives = self.chance(50);
+            self.trace(|| format!("what it had under way survives: {survives}"));
+            if survives {
+                self.commit(records);
+            }
+            if let Some((to, id)) = requester {
+                self.messages.push_back(Message::Granted { to, id, answer: Err(ErrorCode::REQUEST_TIMED_OUT) });
+            }
+        }
+    }
+
+    /// Elects another active controller, with everything that was committed.
+    pub(super) fn take_over(&mut self) {
+        if !self.controllers.crashed {
+            return;
+        }
+        let Controllers { image, log, snapshot: (taken, records), .. } = &self.controllers;
+        let mut rebuilt = Image::default();
+        for record in records.iter().chain(log[*taken..].iter().flatten()) {
+            rebuilt.apply(record).unwrap();
+        }
+        assert!(rebuilt == *image, "a snapshot and the log after it rebuild another image");
+        self.controllers.image = rebuilt;
+        self.controllers.crashed = false;
+        self.controllers.log_ends = LogEnds::default();
+        self.controllers.term += 1;
+        let term = self.controllers.term;
+        self.trace(|| format!("a controller is active in term {term}"));
+    }
+
+    /// Writes a snapshot of the image.
+    pub(super) fn snapshot(&mut self) {
+        self.controllers.snapshot = (self.controllers.log.len(), self.controllers.image.records());
+    }
+
+    /// Handles a broker's request for a new ISR.
+    pub(super) fn decide_isr(&mut self, from: NodeId, epoch: i64, request: IsrRequest) {
+        let alter = alteration(from, epoch, &request);
+        let requester = Some((from, request.id.clone()));
+        if !self.decide(requester, |image| plan::alter_isr(image, &alter).map_err(|refusal| refusal.code)) {
+            // There is no active controller, or it is too busy to respond in time.
+            let answer = Err(ErrorCode::REQUEST_TIMED_OUT);
+            self.messages.push_back(Message::Granted { to: from, id: request.id, answer });
+        }
+    }
+}
+
+/// Converts a broker's ISR request to the controller's type.
+fn alteration(from: NodeId, epoch: i64, request: &IsrRequest) -> AlterIsr {
+    let isr = request.isr.iter().map(|(id, known)| (*id, if *id == from { epoch } else { *known }));
+    AlterIsr {
+        leader: (from, epoch),
+        topic_id: request.topic_id,
+        partition: 0,
+        leader_epoch: request.leader_epoch,
+        partition_epoch: request.partition_epoch,
+        isr: isr.collect(),
+    }
+}

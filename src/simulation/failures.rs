@@ -1,0 +1,205 @@
+//! The failures of the simulation: killed and stopped brokers, full and lost disks, clock jumps, lost messages.
+
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_log::dir::CLEAN_SHUTDOWN;
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::memory::{Fault, MemoryFs, choices};
+use strandline_protocol::ErrorCode;
+
+use super::brokers::DATA;
+use super::{NODES, TOPIC, World};
+
+impl World {
+    /// Kills a broker. With `power`, its machine also loses power, and with it everything that was not synced.
+    pub(super) fn kill(&mut self, id: NodeId, power: bool) {
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
+        drop(up);
+        self.forget(id);
+        self.trace(|| format!("{id} is killed, power {power}"));
+        if power {
+            self.lose_power(id, self.nodes[&id].fs.operations());
+        }
+    }
+
+    /// Discards what a broker's disk had not synced after `at` operations. The broker counts as fallen (see
+    /// [`promise`](super::promise)).
+    fn lose_power(&mut self, id: NodeId, at: usize) {
+        self.seen.lost_power += 1;
+        self.damaged.extend(self.controllers.image.broker(id).map(|known| (id, known.epoch)));
+        if !self.keeps_eligible {
+            // The other brokers must not fail now.
+            self.cut.clear();
+            self.nodes.values().for_each(|node| node.fs.fail_at(None));
+        }
+        self.cut_disk(id, at);
+    }
+
+    fn cut_disk(&mut self, id: NodeId, at: usize) {
+        let seed = self.one_of(1 << 30) as u64;
+        let node = self.nodes.get_mut(&id).unwrap();
+        node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
+    }
+
+    /// Kills a broker and gives it an empty disk. Its log dir mostly gets a new id. The broker counts as fallen.
+    pub(super) fn lose_disk(&mut self, id: NodeId) {
+        self.kill(id, false);
+        self.lose_power(id, self.nodes[&id].fs.operations());
+        self.seen.lost_disks += 1;
+        let is_new = self.chance(70);
+        let node = self.nodes.get_mut(&id).unwrap();
+        (node.fs, node.stopped, node.full) = (Arc::new(MemoryFs::new()), None, false);
+        node.formatted += u8::from(is_new);
+        self.trace(|| format!("{id} has lost its disk, new id {is_new}"));
+    }
+
+    /// Ends all brokers at once, and the active controller: they are stopped or killed. If the records would survive
+    /// it, one of them may also lose its disk, or what it had not synced.
+    pub(super) fn end_all(&mut self) {
+        if !self.damaged.is_empty() {
+            return;
+        }
+        let (how, victim) = (self.one_of(4), NODES[self.one_of(NODES.len())]);
+        let loses = how >= 2 && self.may_lose_one_of_all();
+        self.seen.ended_all += 1;
+        self.trace(|| format!("all brokers end, in way {how}"));
+        for id in NODES {
+            match how {
+                0 if self.damaged.is_empty() => self.stop(id),
+                0 => {}
+                _ => self.kill(id, false),
+            }
+        }
+        match how {
+            2 if loses => self.lose_disk(victim),
+            3 if loses => self.lose_power(victim, self.nodes[&victim].fs.operations()),
+            _ => {}
+        }
+        self.crash_controller();
+    }
+
+    /// Asks a broker for a controlled shutdown, or stops it without one.
+    pub(super) fn ask_to_stop(&mut self, id: NodeId) {
+        // While a broker without power may still count as in sync, the others must stay as they are.
+        if !self.keeps_eligible && !self.damaged.is_empty() {
+            return;
+        }
+        let hands_over = self.chance(50);
+        let Some(up) = self.up(id) else { return };
+        if hands_over {
+            up.leaving = true;
+        } else {
+            self.stop(id);
+        }
+    }
+
+    /// Stops a broker, which closes its logs. Power may be lost during the stop. If it is lost after a clean stop, no
+    /// data is lost.
+    pub(super) fn stop(&mut self, id: NodeId) {
+        // A broker that does not know its broker epoch cannot record which registration was stopped cleanly.
+        let is_registered = self.nodes[&id].up.as_ref().is_some_and(|up| up.epoch.is_some());
+        if !is_registered && !self.may_fall(id, false) {
+            return;
+        }
+        let may_lose = self.may_fall(id, true);
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
+        let (now, from) = (self.wall(id), self.nodes[&id].fs.operations());
+        let end = up.manager.get(TOPIC, 0).map(|partition| partition.log_end_offset());
+        let closed = up.manager.close(now);
+        let epoch = up.epoch.or(up.previous_epoch).unwrap_or(-1);
+        drop(up);
+        self.forget(id);
+        let node = self.nodes.get_mut(&id).unwrap();
+        let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
+        node.stopped = closed.is_ok().then_some(epoch).filter(|_| is_marked);
+        let (stopped, to) = (node.stopped, node.fs.operations());
+        self.seen.stopped += usize::from(stopped.is_some());
+        self.trace(|| format!("{id} is stopped, cleanly at {stopped:?}, and ended at {end:?}"));
+        if may_lose && self.chance(20) {
+            let at = from + self.one_of(to - from + 1);
+            self.trace(|| format!("its power is lost behind {} of {} writes", at - from, to - from));
+            self.nodes.get_mut(&id).unwrap().stopped = None;
+            self.lose_power(id, at);
+        } else if stopped.is_some() && self.chance(30) {
+            self.trace(|| "its power is lost behind that".to_owned());
+            self.cut_disk(id, to);
+        }
+    }
+
+    /// Stops every broker whose disk failed a write of any kind.
+    pub(super) fn stop_on_failures(&mut self) {
+        for id in NODES {
+            if self.nodes[&id].up.as_ref().is_some_and(|up| up.failed.load(Ordering::Relaxed)) {
+                self.stop_on(id, &"its disk has failed");
+            }
+        }
+    }
+
+    /// Stops a broker, because its only disk has failed.
+    pub(super) fn stop_on(&mut self, id: NodeId, error: &dyn Display) {
+        self.trace(|| format!("{id} cannot write: {error}"));
+        self.kill(id, false);
+    }
+
+    /// Fills a disk: one of the next writes fails, and all writes after it.
+    pub(super) fn fill(&mut self, id: NodeId) {
+        if !self.may_fall(id, false) {
+            return;
+        }
+        let (soon, written) = (self.one_of(10), self.one_of(200));
+        let node = self.nodes.get_mut(&id).unwrap();
+        let at = node.fs.operations() + soon;
+        node.fs.fail_at(Some(Fault { at, kind: io::ErrorKind::StorageFull, stays: true, written }));
+        node.full = true;
+        self.trace(|| format!("the disk of {id} is full"));
+    }
+
+    /// Advances a broker's clock, so that lagging followers are noticed, or changes its wall clock.
+    pub(super) fn leap(&mut self, id: NodeId) {
+        if self.chance(50) {
+            let leap = Duration::from_millis(1 + self.one_of(20_000) as u64);
+            self.nodes[&id].clock.advance(leap);
+            let now = self.monotonic(id);
+            if let Some(up) = self.up(id) {
+                up.manager.shrink_isrs(now);
+            }
+        } else {
+            let hours = [-6, -1, 0, 0, 1, 6][self.one_of(6)];
+            self.nodes.get_mut(&id).unwrap().wrong = hours * 3_600_000;
+            self.trace(|| format!("the clock of {id} is wrong by {hours} hours"));
+            let now = self.wall(id);
+            if let Some(partition) = self.partition(id) {
+                // A broker does this periodically. It removes producers that were idle for a day, and no simulated
+                // producer is.
+                partition.with_log(|log| log.expire_producers(now));
+            }
+        }
+    }
+
+    /// Loses all messages in flight.
+    pub(super) fn lose_messages(&mut self) {
+        self.messages.clear();
+        for id in NODES {
+            if let Some(up) = self.up(id) {
+                up.patience = 0;
+                // An ISR request that was lost gets no response, so the broker treats it as failed.
+                up.manager.isr_answered(&TopicPartition::new(TOPIC, 0), Err(ErrorCode::REQUEST_TIMED_OUT));
+            }
+        }
+    }
+
+    /// Advances all clocks by a second, and corrects all wall clocks.
+    pub(super) fn pass(&mut self) {
+        self.controllers.now += Duration::from_secs(1);
+        for node in self.nodes.values_mut() {
+            node.clock.advance(Duration::from_secs(1));
+            node.wrong = 0;
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Reassignments of replicas: an administrator moves the partition to other brokers, to more or fewer, changes that or
+//! cancels it, while everything else continues.
+//!
+//! The planner decides what the controllers do. This module only excludes requests after which Kafka guarantees
+//! nothing: see [`World::may_change`].
+
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_metadata::MetadataRecord;
+use strandline_metadata::image::BrokerImage;
+use strandline_metadata::plan::{self, Reassign};
+use strandline_metadata::records::PartitionChangeRecord;
+
+use super::{NODES, TOPIC, World, Wrong};
+
+/// The possible numbers of replicas, never below `min.insync.replicas`.
+const FACTORS: [usize; 4] = [2, 3, 3, 4];
+
+impl World {
+    /// Reassigns the partition to other brokers, or cancels the current reassignment.
+    pub(super) fn reassign(&mut self) {
+        let is_moving = self.controllers.image.partition(TOPIC, 0).unwrap().is_reassigning();
+        let target = if is_moving && self.chance(40) { None } else { Some(self.some_nodes()) };
+        let reassignment = Reassign { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
+        let records = match &reassignment.target {
+            Some(target) if self.wrong == Wrong::MovesTooSoon => self.moved_already(target),
+            _ => plan::reassign(&self.controllers.image, &reassignment).unwrap_or_default(),
+        };
+        if records.is_empty() || !self.may_change(&records) {
+            return;
+        }
+        if self.decide(None, |_| Ok(records)) {
+            self.seen.cancelled += usize::from(reassignment.target.is_none());
+            self.trace(|| format!("the replicas are to be {:?}", reassignment.target));
+        }
+    }
+
+    /// Returns some of the brokers in random order.
+    fn some_nodes(&mut self) -> Vec<NodeId> {
+        let (mut left, count) = (NODES.to_vec(), FACTORS[self.one_of(FACTORS.len())]);
+        (0..count).map(|_| left.remove(self.one_of(left.len()))).collect()
+    }
+
+    /// Returns the records of a controller that does not wait until the new replicas are in sync.
+    fn moved_already(&self, target: &[NodeId]) -> Vec<MetadataRecord> {
+        let image = &self.controllers.image;
+        let topic = image.topic(TOPIC).unwrap();
+        let is_there = |node: &&NodeId| image.broker(**node).is_some_and(BrokerImage::is_active);
+        let Some(leader) = target.iter().find(is_there) else { return Vec::new() };
+        let none = || Some(Vec::new());
+        vec![MetadataRecord::PartitionChange(PartitionChangeRecord {
+            partition_id: 0,
+            topic_id: topic.id,
+            leader: *leader,
+            isr: Some(target.to_vec()),
+            replicas: Some(target.to_vec()),
+            adding_replicas: none(),
+            removing_replicas: none(),
+            eligible_leader_replicas: none(),
+            last_known_elr: none(),
+            directories: Some(vec![Uuid::ZERO; target.len()]),
+            ..Default::default()
+        })]
+    }
+}

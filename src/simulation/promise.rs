@@ -1,0 +1,136 @@
+//! The guarantees for acknowledged records, and so which failures the simulation may cause.
+//!
+//! A broker *falls* when it ends without closing its logs: because it is killed, its disk is full, or it loses power.
+//! Only a power loss also loses records, those that were not synced. But the controller cannot tell these cases apart.
+//!
+//! **Without eligible leader replicas**, every member of the ISR has all acknowledged records, and the last member
+//! stays in the ISR whatever happened to its disk. So nothing is lost if one broker loses power while two others are in
+//! sync, and no other broker fails before the first one is known to be out of sync.
+//!
+//! **With eligible leader replicas** (KIP-966, `eligible.leader.replicas.version`), the members of the ISR and the
+//! eligible replicas have all acknowledged records. A broker that starts again after a fall is neither. So nothing is
+//! lost:
+//!
+//! | in sync | as long as |
+//! |---|---|
+//! | `min.insync.replicas` or more | fewer than `min.insync.replicas` of them have fallen |
+//! | fewer | at least one of them or of the eligible replicas never fell |
+//! | none, and none is eligible | one replica that was in sync has kept its records: the longest log leads (`recovering`). If the last leader has lost power but kept its disk, that replica must be back within the controller's patience |
+//!
+//! The first row holds for this reason: all but `min.insync.replicas` replicas may leave the ISR without becoming
+//! eligible, while the controller still counts fallen brokers as in sync. So any set of `min.insync.replicas` members
+//! must contain one that never fell. Nothing else matters: brokers may be killed, disconnected and slow while another
+//! has no power, and may lose power one after another. A clean stop is not a fall. If no broker lost power, all may be
+//! killed, because their disks have all records. Kafka guarantees no more than that. Here one of them may also lose its
+//! disk then.
+//!
+//! **A reassignment** that completes leaves all of its replicas in sync. They are never fewer here than
+//! `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment removes the new replicas from the
+//! ISR at once. The remaining members may be fewer than `min.insync.replicas`, and all of them may have fallen without
+//! the controller's knowledge, so the simulation does not cancel one then. Without eligible leader replicas, no
+//! reassignment begins while a broker that lost power is not known to be out of sync.
+
+use std::time::Duration;
+
+use strandline_common::ids::NodeId;
+use strandline_metadata::image::{BrokerImage, PartitionImage};
+use strandline_metadata::{Image, MetadataRecord};
+
+use super::{MIN_IN_SYNC, NODES, TOPIC, World};
+
+impl World {
+    /// Returns whether a broker may fall, with or without a power loss, without losing acknowledged records.
+    pub(super) fn may_fall(&self, id: NodeId, power: bool) -> bool {
+        if !self.keeps_eligible {
+            return !power || self.are_all_in_place();
+        }
+        if !power && self.damaged.is_empty() {
+            return true;
+        }
+        self.controllers.images(&self.messages, &[]).iter().all(|image| self.holds(image, Some(id)))
+    }
+
+    /// Returns whether all brokers may be killed while one of them loses records.
+    pub(super) fn may_lose_one_of_all(&self) -> bool {
+        let min = usize::try_from(MIN_IN_SYNC).unwrap();
+        let images = self.controllers.images(&self.messages, &[]);
+        self.keeps_eligible && images.iter().all(|image| image.partition(TOPIC, 0).unwrap().isr.len() >= min)
+    }
+
+    /// Returns how long the last leader waits for other replicas: for ever if it may have lost power.
+    pub(super) fn patience(&self) -> Duration {
+        let last = &self.controllers.image.partition(TOPIC, 0).map(|it| it.last_known_eligible.clone());
+        let has_fallen = last.iter().flatten().any(|id| self.damaged.contains_key(id));
+        Duration::from_secs(if has_fallen { u32::MAX.into() } else { 2 })
+    }
+
+    /// Returns whether these records may be committed without losing acknowledged records.
+    pub(super) fn may_change(&self, records: &[MetadataRecord]) -> bool {
+        if self.damaged.is_empty() {
+            return true;
+        }
+        self.keeps_eligible
+            && self.controllers.images(&self.messages, records).iter().all(|image| self.holds(image, None))
+    }
+
+    /// Returns whether enough replicas have the acknowledged records, according to an image, if one more broker falls.
+    fn holds(&self, image: &Image, falls: Option<NodeId>) -> bool {
+        let PartitionImage { replicas, isr, eligible, leader, .. } = image.partition(TOPIC, 0).unwrap();
+        let min = usize::try_from(MIN_IN_SYNC).unwrap();
+        let survives = |other: NodeId| Some(other) != falls && self.survives(other, image);
+        // The leader may have received a fetch of a broker that has fallen since, and add it to the ISR.
+        let leads = self.nodes.get(leader).is_some_and(|node| node.up.is_some());
+        let is_active = |other: &NodeId| image.broker(*other).is_some_and(BrokerImage::is_active);
+        let may_join = |other: &NodeId| leads && replicas.contains(other) && is_active(other);
+        // A broker whose disk is full may still join the ISR before it stops.
+        let is_full = |other: &NodeId| replicas.contains(other) && self.nodes[other].full;
+        let counts = |other: &NodeId| isr.contains(other) || may_join(other) || is_full(other);
+        let fallen = NODES.into_iter().filter(counts).filter(|other| !survives(*other)).count();
+        let holders = isr.iter().chain(eligible).filter(|other| survives(**other)).count();
+        holders > 0 && (fallen < min || !leads && isr.len() < min)
+    }
+
+    /// Returns whether all brokers are running and in sync, and the controller knows it.
+    fn are_all_in_place(&self) -> bool {
+        let image = &self.controllers.image;
+        let in_sync = &image.partition(TOPIC, 0).unwrap().isr;
+        let in_place = |node: NodeId| {
+            let up = self.nodes[&node].up.as_ref().filter(|up| !up.leaving);
+            let epoch = up.and_then(|up| up.epoch);
+            image.broker(node).is_some_and(|known| known.is_active() && Some(known.epoch) == epoch)
+        };
+        in_sync.len() > usize::try_from(MIN_IN_SYNC).unwrap()
+            && self.damaged.is_empty()
+            && self.controllers.is_idle()
+            && NODES.into_iter().all(in_place)
+    }
+
+    /// Returns false if a broker has fallen since its registration in an image, or is about to.
+    fn survives(&self, id: NodeId, image: &Image) -> bool {
+        let (node, Some(known)) = (&self.nodes[&id], image.broker(id)) else { return false };
+        let was_stopped = |epoch: Option<i64>| epoch == Some(known.epoch);
+        let survives = match &node.up {
+            Some(up) => known.incarnation_id == up.incarnation || was_stopped(up.previous_epoch),
+            None => was_stopped(node.stopped),
+        };
+        survives && !node.full && !self.damaged.contains_key(&id)
+    }
+
+    /// Removes brokers from `damaged` once no earlier ISR request can make them count as in sync or eligible again.
+    pub(super) fn mend(&mut self) {
+        if self.damaged.is_empty() {
+            return;
+        }
+        let images = self.controllers.images(&self.messages, &[]);
+        let keeps = self.keeps_eligible;
+        self.damaged.retain(|id, epoch| {
+            images.iter().any(|image| {
+                let partition = image.partition(TOPIC, 0).unwrap();
+                let counts = [&partition.isr, &partition.eligible, &partition.last_known_eligible];
+                let is_as_it_was =
+                    image.broker(*id).is_some_and(|known| known.epoch == *epoch && (keeps || known.is_active()));
+                is_as_it_was || counts.into_iter().any(|nodes| nodes.contains(id))
+            })
+        });
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs the simulation: with all rules, and with one that is broken on purpose.
+
+use super::{STEPS, Seen, WEATHER, World, Wrong, number};
+
+/// Runs a seed, and returns what happened in it.
+fn run(seed: u64, wrong: Wrong, aloud: bool) -> Seen {
+    let mut world = World::new(seed, wrong);
+    if aloud {
+        world.story.reserve(STEPS);
+    }
+    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let mut calm = true;
+        for step in 0..STEPS {
+            if step % WEATHER == 0 {
+                calm = world.turn();
+            }
+            world.live(calm);
+            if step % 20 == 0 {
+                world.check_logs();
+            }
+        }
+        world.heal();
+        world.check_logs();
+        Seen { acknowledged: world.acknowledged.len(), ..world.seen }
+    }));
+    if aloud {
+        world.story.iter().for_each(|line| println!("{line}"));
+    }
+    match lived {
+        Ok(seen) => seen,
+        Err(panic) => {
+            if wrong == Wrong::Nothing {
+                println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
+            }
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
+
+#[test]
+fn simulation() {
+    if let Some(seed) = number("STRANDLINE_SEED") {
+        println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
+        return;
+    }
+    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 200);
+    let mut seen = Seen::default();
+    (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
+    println!("{seeds} seeds from {first} on: {seen:?}");
+    // If no records are acknowledged, none can be lost, and the test would prove nothing.
+    let fewest = usize::try_from(seeds).unwrap() * 30;
+    assert!(seen.acknowledged >= fewest, "fewer than {fewest} records were acknowledged in {seeds} seeds: {seen:?}");
+    if seeds >= 200 {
+        let Seen { committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led, .. } = seen;
+        let each = [committed, lost_power, stopped, deleted, moved, cancelled, eligible_led, longest_led];
+        assert!(
+            each.into_iter().chain([seen.lost_disks, seen.ended_all]).all(|times| times >= 10),
+            "something hardly ever comes about in {seeds} seeds: {seen:?}"
+        );
+    }
+}
+
+/// Checks that some seed loses acknowledged records if a rule is broken.
+fn some_seed_notices(wrong: Wrong) {
+    some_seed_reports(wrong, "lacks");
+}
+
+/// Checks that some seed fails with this text if a rule is broken.
+fn some_seed_reports(wrong: Wrong, text: &str) {
+    let lost = (0..500).find_map(|seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err());
+    let message = lost.and_then(|panic| panic.downcast_ref::<String>().cloned());
+    let message = message.unwrap_or_else(|| panic!("no seed notices that somebody {wrong:?}"));
+    assert!(message.contains(text), "{wrong:?} is noticed for another reason: {message}");
+}
+
+#[test]
+fn an_unreported_unclean_stop_loses_acknowledged_records() {
+    some_seed_notices(Wrong::HidesItsFall);
+}
+
+#[test]
+fn records_acknowledged_by_the_leader_alone_are_lost() {
+    some_seed_notices(Wrong::AcknowledgesAlone);
+}
+
+#[test]
+fn a_follower_that_starts_at_the_leaders_end_lacks_acknowledged_records() {
+    some_seed_notices(Wrong::BeginsAtTheEnd);
+}
+
+#[test]
+fn records_wrongly_counted_as_synced_are_lost() {
+    some_seed_notices(Wrong::TrustsWhatIsNotSynced);
+}
+
+#[test]
+fn a_replica_wrongly_counted_in_sync_lacks_acknowledged_records() {
+    some_seed_notices(Wrong::MovesTooSoon);
+}
+
+#[test]
+fn loading_only_up_to_the_high_watermark_misses_commits() {
+    some_seed_notices(Wrong::LoadsWhatIsShown);
+}
+
+#[test]
+fn a_broker_that_forgets_batches_in_flight_refuses_their_retries() {
+    some_seed_reports(Wrong::ForgetsBatchesInFlight, "lacks batch");
+}
+
+#[test]
+fn the_last_leader_with_an_empty_disk_lacks_acknowledged_records() {
+    some_seed_notices(Wrong::ElectsTheLastLeader);
+}
+
+#[test]
+fn a_follower_that_refuses_the_batch_around_the_log_start_never_catches_up() {
+    some_seed_reports(Wrong::RefusesAnEarlierBatch, "does not heal");
+}

@@ -1,0 +1,497 @@
+//! A simulated share group: members lock the records of one partition and report what became of them, while its leader, the
+//! share coordinator and the members fail at every step. The state machines, the coordinator's log and its loading are the real
+//! ones. Only the network is simulated.
+//!
+//! ```text
+//! members ---- fetch, acknowledge ----> leader ---- one write at a time, late or repeated ----> share coordinator
+//!                                         |
+//!                                         +-------- records that are given up ----------------> dead-letter topic
+//! ```
+//! | always | |
+//! |---|---|
+//! | one member | no record is locked for two members |
+//! | final | a record that was accepted or rejected is never delivered again, once the member got the response |
+//! | fenced | a leader's write that arrives after the next leader has read the state changes nothing |
+//! | complete | when all failures are over, every record is accepted, rejected, or was delivered as often as allowed. What was not accepted is in the dead-letter topic, if there is one |
+//!
+//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision};
+use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, Wanted};
+use strandline_coordinator::share::partition::{
+    DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
+};
+use strandline_coordinator::share::records::Update;
+use strandline_coordinator::share::shard::{Answer, Call, Changed, ReadState, Reply, Step};
+use strandline_coordinator::share::{ShareKey, ShareShard};
+use strandline_coordinator::{Coordinator, ReplyToken, Token};
+use strandline_log::fs::memory::choices;
+use strandline_metadata::Image;
+use strandline_protocol::ErrorCode;
+
+use super::cluster::{Broker, Running, coordinator, image, topic_id};
+use super::{NOW, number};
+
+const TOPIC: &str = "emails";
+const MEMBERS: [&str; 3] = ["a", "b", "c"];
+const LOCK_MS: i64 = 30_000;
+/// How often a record is delivered.
+const LIMIT: i16 = 5;
+/// The epoch of the group at which the state was created.
+const STATE_EPOCH: i32 = 1;
+/// The steps between two moments without failures.
+const STEPS: usize = 800;
+
+/// The leader of the partition.
+struct Leader {
+    machine: SharePartition,
+    /// The write that is on its way to the share coordinator.
+    writing: Option<Update>,
+    letters: Vec<DeadLetters>,
+}
+
+/// An acknowledgement without a response.
+struct Request {
+    member: usize,
+    offsets: RangeInclusive<Offset>,
+    decision: Decision,
+}
+
+/// What happened to a record.
+#[derive(Debug, Default)]
+struct Fate {
+    deliveries: i16,
+    /// Whether a member has sent this decision. Without a response it may have taken effect.
+    was_accepted: bool,
+    was_rejected: bool,
+    /// Whether a member knows that its decision took effect.
+    is_final: bool,
+    is_buried: bool,
+}
+
+struct Simulation {
+    choose: Box<dyn FnMut(usize) -> usize>,
+    clock: Arc<ManualClock>,
+    image: Image,
+    /// The broker with the share coordinator.
+    broker: Broker,
+    coordinator: Option<Running<ShareShard>>,
+    next_token: u64,
+    rules: ShareRules,
+    leader: Option<Leader>,
+    leader_epoch: LeaderEpoch,
+    /// Writes of earlier leaders that are still on their way.
+    late: Vec<Update>,
+    log: Vec<LogBatch>,
+    log_start: Offset,
+    records: BTreeMap<Offset, Fate>,
+    /// The member of each locked record, and when the lock ends.
+    locked: BTreeMap<Offset, (usize, Timestamp)>,
+    requests: BTreeMap<ReplyToken, Request>,
+    is_calm: bool,
+    /// A rule that is broken on purpose: members get their response before the decision is in the log.
+    answers_early: bool,
+    story: Vec<String>,
+}
+
+fn key() -> ShareKey {
+    ShareKey { group_id: "senders".to_owned(), topic_id: topic_id(TOPIC), partition: 0 }
+}
+
+impl Simulation {
+    fn new(seed: u64, answers_early: bool) -> Simulation {
+        let mut choose = choices(seed);
+        let has_dead_letters = choose(2) == 1;
+        let mut simulation = Simulation {
+            choose: Box::new(choose),
+            clock: ManualClock::new(NOW),
+            image: image(&[Broker::new(TOPIC, 0)], 0),
+            broker: Broker::new("__share_group_state", 0),
+            coordinator: None,
+            next_token: 0,
+            rules: ShareRules {
+                lock_ms: LOCK_MS,
+                delivery_limit: LIMIT,
+                max_locks: 200,
+                may_renew: true,
+                has_dead_letters,
+            },
+            leader: None,
+            leader_epoch: 0,
+            late: Vec::new(),
+            log: Vec::new(),
+            log_start: 0,
+            records: BTreeMap::new(),
+            locked: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            is_calm: false,
+            answers_early,
+            story: Vec::new(),
+        };
+        simulation.coordinate();
+        let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
+        assert_eq!(created, Some(Changed(Ok(()))));
+        simulation
+    }
+
+    fn one_of(&mut self, count: usize) -> usize {
+        (self.choose)(count)
+    }
+
+    fn chance(&mut self, percent: usize) -> bool {
+        self.one_of(100) < percent
+    }
+
+    /// Returns whether something fails, which happens only while failures are allowed.
+    fn fails(&mut self, percent: usize) -> bool {
+        !self.is_calm && self.chance(percent)
+    }
+
+    fn trace(&mut self, event: String) {
+        self.story.push(event);
+    }
+
+    /// Starts the share coordinator.
+    fn coordinate(&mut self) {
+        if self.coordinator.is_none() {
+            let partition = self.broker.start(&self.clock);
+            self.coordinator = Some(coordinator(partition, &self.clock, &self.image));
+            self.trace("the coordinator starts".to_owned());
+        }
+    }
+
+    /// Sends a request to the share coordinator. Returns `None` if it does not run.
+    fn ask<T: TryFrom<Reply>>(&mut self, ask: impl FnOnce(&mut ShareShard, Token<T>, Timestamp) -> Step) -> Option<T> {
+        self.next_token += 1;
+        let (shard, inbox) = self.coordinator.as_mut()?;
+        let mut reply = shard.ask(ReplyToken(self.next_token), |machine, token, now| ask(machine, token.into(), now));
+        while let Ok(call) = inbox.calls.try_recv() {
+            let partition = self.broker.partition()?;
+            let answer = match call {
+                Call::End(_) => Answer::End(Some(partition.log_end_offset())),
+                Call::Cut(_, offset) => {
+                    partition.delete_records(offset).unwrap();
+                    Answer::Cut
+                }
+            };
+            shard.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
+        }
+        T::try_from(reply.try_recv().unwrap()).ok()
+    }
+
+    /// Elects a leader, which reads the stored state.
+    fn elect(&mut self) {
+        if self.leader.is_some() {
+            return;
+        }
+        let epoch = self.leader_epoch + 1;
+        let Some(ReadState(read)) = self.ask(|shard, token, _| shard.read(token, key(), epoch)) else { return };
+        if self.fails(10) {
+            // The response is lost, and the leader reads again.
+            return;
+        }
+        let state = read.unwrap();
+        let start = state.start.max(self.log_start);
+        let (machine, step) = SharePartition::load(self.rules.clone(), start, true, state.states.batches());
+        self.trace(format!("leader {epoch} begins at {start}"));
+        self.leader_epoch = epoch;
+        self.leader = Some(Leader { machine, writing: None, letters: Vec::new() });
+        self.follow(step);
+    }
+
+    /// Kills the leader. Its last write may still arrive.
+    fn resign(&mut self) {
+        let Some(leader) = self.leader.take() else { return };
+        self.trace(format!("leader {} is killed", self.leader_epoch));
+        if self.chance(50) {
+            self.late.extend(leader.writing);
+        }
+        self.locked.clear();
+        self.requests.clear();
+    }
+
+    /// Stops the whole cluster: the coordinator ends first, and then the leader releases the records of its members. It
+    /// cannot store that, and ends after the first failed write.
+    fn shut_down(&mut self) {
+        self.trace("the cluster shuts down".to_owned());
+        self.coordinator = None;
+        self.broker.kill();
+        (0..MEMBERS.len()).for_each(|member| self.disconnect(member));
+        self.resign();
+    }
+
+    fn follow(&mut self, step: ShareStep) {
+        for (token, reply) in step.replies {
+            let Some(Request { offsets, decision, .. }) = self.requests.remove(&token) else { continue };
+            self.trace(format!("{decision:?} of {offsets:?}: {reply:?}"));
+            assert_ne!(reply, Err(ErrorCode::INVALID_RECORD_STATE), "a member has lost its lock of {offsets:?}");
+            if reply.is_ok() && matches!(decision, Decision::Accept | Decision::Reject) {
+                self.settle_records(offsets);
+            }
+        }
+        let Some(leader) = &mut self.leader else { return };
+        leader.letters.extend(step.dead_letters);
+        if let Some(StateChange { start, done, batches }) = step.write {
+            assert!(leader.writing.is_none(), "two writes are under way");
+            leader.writing = Some(Update { leader_epoch: self.leader_epoch, start, done, batches });
+        }
+    }
+
+    /// Notes that a member knows that its decision took effect.
+    fn settle_records(&mut self, offsets: RangeInclusive<Offset>) {
+        self.records.range_mut(offsets.clone()).for_each(|(_, record)| record.is_final = true);
+        self.locked.retain(|offset, _| !offsets.contains(offset));
+    }
+
+    /// Delivers the leader's write. Without a response the leader sends it again, and gives up after a while.
+    fn write(&mut self) {
+        let Some(update) = self.leader.as_ref().and_then(|leader| leader.writing.clone()) else { return };
+        let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
+        let result = match written {
+            Some(Changed(result)) if !self.fails(15) => result,
+            _ if self.chance(80) => return,
+            _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+        };
+        assert!(matches!(result, Ok(()) | Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)), "the leader gets {result:?}");
+        let (now, Some(leader)) = (self.clock.now(), &mut self.leader) else { return };
+        leader.writing = None;
+        let step = leader.machine.on_written(result, now);
+        self.follow(step);
+    }
+
+    /// Delivers a write of an earlier leader.
+    fn write_late(&mut self) {
+        let Some(update) = self.late.pop() else { return };
+        let is_fenced = update.leader_epoch < self.leader_epoch;
+        let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
+        if let (true, Some(Changed(result))) = (is_fenced, written) {
+            assert_eq!(result, Err(ErrorCode::FENCED_LEADER_EPOCH), "an earlier leader has changed the state");
+        }
+    }
+
+    /// Writes the next dead letters. The leader may fail before it notes that.
+    fn bury(&mut self) {
+        let Some(leader) = self.leader.as_mut().filter(|leader| !leader.letters.is_empty()) else { return };
+        let letters = leader.letters.remove(0);
+        self.records.range_mut(letters.first..=letters.last).for_each(|(_, record)| record.is_buried = true);
+        if self.fails(20) {
+            return self.resign();
+        }
+        if let Some(leader) = &mut self.leader {
+            let step = leader.machine.on_buried(letters);
+            self.follow(step);
+        }
+    }
+
+    /// Appends a batch. Sometimes there is a gap before it, or it was aborted.
+    fn produce(&mut self) {
+        let gap = if self.chance(10) { self.one_of(5) } else { 0 };
+        let first = self.log.last().map_or(0, |batch| batch.last + 1) + gap as Offset;
+        let last = first + self.one_of(10) as Offset;
+        let is_skipped = self.chance(10);
+        self.log.push(LogBatch { first, last, is_skipped, size: 100 });
+        if !is_skipped {
+            self.records.extend((first..=last).map(|offset| (offset, Fate::default())));
+        }
+    }
+
+    /// Deletes old records.
+    fn delete(&mut self) {
+        let Some(leader) = &mut self.leader else { return };
+        let Some(batch) = self.log.iter().find(|batch| batch.last > leader.machine.start()) else { return };
+        self.log_start = batch.last + 1;
+        let step = leader.machine.on_log_start(self.log_start);
+        self.records = self.records.split_off(&self.log_start);
+        self.locked = self.locked.split_off(&self.log_start);
+        self.trace(format!("the log begins at {}", self.log_start));
+        self.follow(step);
+    }
+
+    fn pass(&mut self, ms: i64) {
+        self.clock.advance(Duration::from_millis(ms.unsigned_abs()));
+        let now = self.clock.now();
+        self.locked.retain(|_, (_, until)| *until > now);
+        if let Some(leader) = &mut self.leader {
+            let step = leader.machine.on_time(now);
+            self.follow(step);
+        }
+    }
+
+    /// Ends the connection of a member.
+    fn disconnect(&mut self, member: usize) {
+        // What it has already decided is not released.
+        let decides = |request: &&Request| {
+            request.member == member && matches!(request.decision, Decision::Accept | Decision::Reject)
+        };
+        let decided = self.requests.values().filter(decides);
+        let under_way: BTreeSet<Offset> = decided.flat_map(|request| request.offsets.clone()).collect();
+        self.locked.retain(|offset, (holder, _)| *holder != member || under_way.contains(offset));
+        if let Some(leader) = &mut self.leader {
+            let step = leader.machine.release(MEMBERS[member]);
+            self.follow(step);
+        }
+    }
+
+    fn fetch(&mut self, member: usize) {
+        let wanted = Wanted { records: 1 + self.one_of(30) as i64, is_strict: self.chance(50), range: 10 };
+        let (now, read) = (self.clock.now(), 1 + self.one_of(6));
+        let Some(leader) = &mut self.leader else { return };
+        let Some(offset) = leader.machine.next_offset() else { return };
+        let from = self.log.partition_point(|batch| batch.last < offset);
+        let batches: Vec<LogBatch> = self.log[from..].iter().take(read).copied().collect();
+        let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
+        self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
+        for Acquired { first, last, count } in acquired {
+            assert!(count <= LIMIT, "{first} to {last} are delivered {count} times");
+            for offset in first..=last {
+                let record = self.records.get_mut(&offset).unwrap_or_else(|| panic!("there is no record at {offset}"));
+                assert!(!record.is_final, "{offset} is delivered again after {record:?}");
+                record.deliveries += 1;
+                let holder = self.locked.insert(offset, (member, now + LOCK_MS));
+                assert_eq!(holder, None, "{offset} is with two members");
+            }
+        }
+    }
+
+    /// Lets a member decide about some of its records.
+    fn decide(&mut self, member: usize, decision: Decision) {
+        let under_way: BTreeSet<Offset> = self.requests.values().flat_map(|request| request.offsets.clone()).collect();
+        let is_own =
+            |(offset, (holder, _)): &(&Offset, &(usize, Timestamp))| *holder == member && !under_way.contains(offset);
+        let own: Vec<Offset> = self.locked.iter().filter(is_own).map(|(offset, _)| *offset).collect();
+        if own.is_empty() {
+            return;
+        }
+        let (at, most) = (self.one_of(own.len()), 1 + self.one_of(8));
+        let first = own[at];
+        let neighbours = (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(most);
+        let last = first + neighbours.count() as Offset - 1;
+        self.next_token += 1;
+        let (token, now, offsets) = (ReplyToken(self.next_token), self.clock.now(), first..=last);
+        for (_, record) in self.records.range_mut(offsets.clone()) {
+            record.was_accepted |= decision == Decision::Accept;
+            record.was_rejected |= decision == Decision::Reject;
+        }
+        match decision {
+            Decision::Release => self.locked.retain(|offset, _| !offsets.contains(offset)),
+            Decision::Renew => {
+                self.locked.range_mut(offsets.clone()).for_each(|(_, (_, until))| *until = now + LOCK_MS);
+            }
+            _ if self.answers_early => self.settle_records(offsets.clone()),
+            _ => {}
+        }
+        self.requests.insert(token, Request { member, offsets, decision });
+        let Some(leader) = &mut self.leader else { return };
+        let acknowledgement = Acknowledgement { first, last, decisions: vec![decision] };
+        let step = leader.machine.acknowledge(token, MEMBERS[member], &[acknowledgement], now);
+        self.follow(step);
+    }
+
+    fn live(&mut self) {
+        let member = self.one_of(MEMBERS.len());
+        match self.one_of(200) {
+            0..2 => {
+                self.trace("the coordinator is killed".to_owned());
+                self.coordinator = None;
+                self.broker.kill();
+            }
+            2..4 => self.resign(),
+            4 => self.shut_down(),
+            5..14 => self.coordinate(),
+            14..24 => self.elect(),
+            24..26 => self.pass(LOCK_MS / 3),
+            26..28 => self.disconnect(member),
+            28 => self.delete(),
+            29..32 => self.write_late(),
+            32..40 => self.bury(),
+            40..55 => self.produce(),
+            55..110 => self.write(),
+            110..140 => self.fetch(member),
+            _ => {
+                use Decision::{Accept, Reject, Release, Renew};
+                let decision = [Accept, Accept, Accept, Accept, Accept, Release, Reject, Renew][self.one_of(8)];
+                self.decide(member, decision);
+            }
+        }
+    }
+
+    /// Ends all failures, lets a member process what is left, and checks what became of each record. Returns how many were
+    /// accepted.
+    fn settle(&mut self) -> usize {
+        self.is_calm = true;
+        self.coordinate();
+        while !self.late.is_empty() {
+            self.write_late();
+        }
+        self.elect();
+        self.finish();
+        self.pass(LOCK_MS);
+        let end = self.log.last().map_or(0, |batch| batch.last + 1);
+        for round in 0.. {
+            self.finish();
+            let start = self.leader.as_ref().unwrap().machine.start();
+            if start >= end {
+                break;
+            }
+            assert!(round < 10_000, "the group stays at {start}, and the log ends at {end}");
+            self.fetch(0);
+            self.decide(0, Decision::Accept);
+        }
+        for (offset, record) in &self.records {
+            let is_given_up = match self.rules.has_dead_letters {
+                true => record.is_buried,
+                false => record.was_rejected || record.deliveries >= LIMIT,
+            };
+            assert!(record.was_accepted || is_given_up, "{offset} is lost: {record:?}");
+        }
+        self.is_calm = false;
+        self.records.values().filter(|record| record.is_final && record.was_accepted).count()
+    }
+
+    /// Delivers all writes and dead letters.
+    fn finish(&mut self) {
+        while self.leader.as_ref().is_some_and(|leader| leader.writing.is_some() || !leader.letters.is_empty()) {
+            self.write();
+            self.bury();
+        }
+    }
+}
+
+/// Runs a seed, and returns the number of accepted records.
+fn run(seed: u64, answers_early: bool) -> usize {
+    let mut simulation = Simulation::new(seed, answers_early);
+    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let mut accepted = 0;
+        for _ in 0..3 {
+            (0..STEPS).for_each(|_| simulation.live());
+            accepted = simulation.settle();
+        }
+        accepted
+    }));
+    lived.unwrap_or_else(|panic| {
+        if !answers_early {
+            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
+        }
+        std::panic::resume_unwind(panic)
+    })
+}
+
+#[test]
+fn each_record_is_processed_whatever_is_killed() {
+    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 60);
+    let accepted: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
+    assert!(accepted as u64 >= seeds * 50, "only {accepted} records were accepted in {seeds} seeds");
+}
+
+#[test]
+fn a_response_before_the_decision_is_stored_is_noticed() {
+    assert!((0..50).any(|seed| std::panic::catch_unwind(|| run(seed, true)).is_err()));
+}

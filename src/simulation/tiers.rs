@@ -1,0 +1,382 @@
+//! A simulated partition whose old segments are copied to an object store, while the store and the brokers fail at every
+//! step. The log, the [`RemoteLogManager`] and the format in the store are the real ones.
+//!
+//! ```text
+//! leader ---- one request at a time ---------> object store: refuses, loses answers, hangs, is away for an hour
+//! earlier leaders ---- some more requests ---^
+//! ```
+//! | always | |
+//! |---|---|
+//! | no loss | each acknowledged record is on the leader's disk or in the store, unless it was deleted |
+//! | once and in order | a reader that begins at the first offset gets each of them once |
+//! | no leftovers | when all failures are over, the store has only objects that are read |
+//!
+//! The leader changes at any time, and the next one has what its follower had fetched. A broker may be killed between two
+//! requests, and while the store does not answer.
+//!
+//! `STRANDLINE_SEEDS` and `STRANDLINE_FIRST_SEED` select the seeds, as in the simulation around this one.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use object_store::memory::InMemory;
+use strandline_broker::tiered::{apply_to_log, examined};
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_log::fs::memory::choices;
+use strandline_log::{LogConfig, Tiering};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
+use strandline_replica::Partition;
+use strandline_store::Store;
+use strandline_store::faulty::{Fate, FaultyStore};
+use strandline_tiered::object::SegmentObject;
+use strandline_tiered::state::TopicInfo;
+use strandline_tiered::{Files, Outcome, PartitionName, RemoteLog, RemoteLogManager, RemoteState, Task};
+
+use super::cluster::{Broker, topic_id};
+use super::{NOW, number};
+
+const TOPIC: &str = "flights";
+/// A segment has about five records, and its upload several parts.
+const SEGMENT: u64 = 1_000;
+const PART: usize = 300;
+/// The steps between two moments without failures.
+const STEPS: usize = 600;
+
+/// How the store is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Weather {
+    Fine,
+    /// Some requests fail, or only their answers are lost.
+    Rough,
+    /// It refuses everything.
+    Away,
+}
+
+struct Simulation {
+    choose: Box<dyn FnMut(usize) -> usize>,
+    clock: Arc<ManualClock>,
+    broker: Broker,
+    manager: RemoteLogManager,
+    /// Brokers that were the leader, and do not know yet that they are not.
+    former: Vec<(Arc<Partition>, RemoteLogManager)>,
+    store: FaultyStore,
+    files: Files,
+    weather: Weather,
+    /// The number in each record of the log.
+    sent: BTreeMap<Offset, u64>,
+    acknowledged: BTreeMap<Offset, u64>,
+    /// The records before this offset were deleted by a request.
+    deleted_to: Offset,
+    next: u64,
+    copied: usize,
+    /// A rule that is broken on purpose: a segment may go from the disk before the state in the store lists its copy.
+    forgets_the_state: bool,
+    story: Vec<String>,
+}
+
+fn name() -> PartitionName {
+    PartitionName { cluster_id: "c".into(), topic: TOPIC.into(), topic_id: topic_id(TOPIC), partition: 0 }
+}
+
+/// Carries out a task, as a broker does.
+async fn carry_out(files: &Files, partition: &Partition, epoch: LeaderEpoch, task: &Task) -> Outcome {
+    let name = name();
+    match task {
+        Task::Load => files.newest_state(&name).await.map_or(Outcome::Failed(None), Outcome::Loaded),
+        Task::Write { number, state } => match files.create_state(&name, *number, state).await {
+            Ok(true) => Outcome::Written,
+            _ => Outcome::Failed(None),
+        },
+        Task::Sweep => files.list(&name.to_string()).await.map_or(Outcome::Failed(None), Outcome::Swept),
+        Task::Delete(objects) => {
+            files.delete(objects.clone()).await.map_or(Outcome::Failed(None), |()| Outcome::Deleted)
+        }
+        Task::Copy(from) => {
+            let Some(job) = partition.with_log(|log| log.copy_job(*from)) else { return Outcome::Failed(None) };
+            let closed = job.read().unwrap();
+            let object = SegmentObject::new(name.segment(closed.start, closed.end, epoch), &closed).unwrap();
+            let copied = async {
+                files.upload(&object, |_| ready(())).await?;
+                files.compare(&object).await
+            };
+            match copied.await {
+                Ok(()) => Outcome::Copied(object.segment),
+                Err(_) => Outcome::Failed(Some(object.segment.object)),
+            }
+        }
+    }
+}
+
+impl Simulation {
+    fn new(seed: u64, forgets_the_state: bool) -> Simulation {
+        let store = FaultyStore::over(Arc::new(InMemory::new()));
+        let objects = Store::over(Arc::new(store.clone()), Default::default(), "faulty");
+        let tiering = Tiering { local_bytes: Some(1), copy_lag_ms: Some(0), ..Tiering::default() };
+        let config = LogConfig {
+            segment_bytes: SEGMENT,
+            index_interval_bytes: 100,
+            delete: true,
+            retention_ms: None,
+            tiered: Some(tiering),
+            ..LogConfig::default()
+        };
+        let mut simulation = Simulation {
+            choose: Box::new(choices(seed)),
+            clock: ManualClock::new(NOW),
+            broker: Broker::replicated(TOPIC, 0).with_config(config),
+            manager: RemoteLogManager::new(0),
+            former: Vec::new(),
+            store,
+            files: Files::new(objects).in_parts_of(PART),
+            weather: Weather::Fine,
+            sent: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            deleted_to: 0,
+            next: 0,
+            copied: 0,
+            forgets_the_state,
+            story: Vec::new(),
+        };
+        simulation.start();
+        simulation
+    }
+
+    fn one_of(&mut self, count: usize) -> usize {
+        (self.choose)(count)
+    }
+
+    fn partition(&self) -> Arc<Partition> {
+        self.broker.partition().unwrap()
+    }
+
+    /// Starts the leader in its next epoch.
+    fn start(&mut self) {
+        let partition = self.broker.start(&self.clock);
+        self.manager = RemoteLogManager::new(self.broker.epoch());
+        let end = partition.log_end_offset();
+        self.sent.retain(|offset, _| *offset < end);
+        let ends = (partition.local_log_start_offset(), partition.log_end_offset());
+        self.story.push(format!("the leader of epoch {} starts with {ends:?}", self.broker.epoch()));
+    }
+
+    /// Kills the leader. It starts again, or its follower takes over.
+    fn replace(&mut self) {
+        if self.one_of(2) == 0 {
+            self.broker.kill();
+        } else {
+            let manager = std::mem::replace(&mut self.manager, RemoteLogManager::new(0));
+            if self.one_of(2) == 0 {
+                self.former.push((self.partition(), manager));
+            }
+            self.broker.fail_over();
+        }
+        self.start();
+    }
+
+    fn produce(&mut self) {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let value = format!("{:<150}", self.next);
+        builder.append(self.clock.now(), None, Some(value.as_bytes()), std::iter::empty());
+        let appended = self.partition().append(builder.build().unwrap(), self.clock.now()).unwrap();
+        self.sent.insert(appended.first_offset, self.next);
+        self.next += 1;
+    }
+
+    /// Lets the follower fetch, which acknowledges all records.
+    fn replicate(&mut self) {
+        self.broker.replicate(self.clock.monotonic());
+        let end = self.partition().high_watermark();
+        self.acknowledged.extend(self.sent.range(..end).map(|(offset, value)| (*offset, *value)));
+    }
+
+    /// Chooses what happens to the requests of the next task.
+    fn choose_fates(&mut self) {
+        let fates = [Fate::Refused, Fate::AnswerLost, Fate::Hangs];
+        let (fate, at, ends) = (fates[self.one_of(fates.len())], self.one_of(8), self.one_of(2) == 0);
+        let (weather, mut count) = (self.weather, 0);
+        self.store.set(move |_, _| {
+            count += 1;
+            match weather {
+                Weather::Fine => Fate::Works,
+                Weather::Away => Fate::Refused,
+                Weather::Rough if count - 1 == at => fate,
+                // The connection is gone.
+                Weather::Rough if count > at && ends => Fate::Refused,
+                Weather::Rough => Fate::Works,
+            }
+        });
+    }
+
+    /// Carries out the next task of the leader. Returns whether there was one.
+    fn work(&mut self) -> bool {
+        let (partition, now) = (self.partition(), self.clock.now());
+        let local = examined(&partition, TopicInfo::default(), self.manager.stored_end(), now).unwrap();
+        let Some(task) = self.manager.next(&local, now) else { return false };
+        self.choose_fates();
+        let done = carry_out(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
+        self.story.push(format!("{task:?}: {done:?}"));
+        let Some(outcome) = done else {
+            // The broker ends while it waits.
+            self.replace();
+            return true;
+        };
+        if let Outcome::Copied(segment) = &outcome {
+            self.copied += 1;
+            if self.forgets_the_state {
+                partition.with_log(|log| log.set_copied_to(segment.end));
+                self.broker.manager().unwrap().enforce_retention(now);
+            }
+        }
+        self.manager.done(&task, outcome);
+        assert!(task != Task::Load || self.manager.check(&local), "{:#?}", self.story);
+        apply_to_log(&partition, &self.manager);
+        true
+    }
+
+    /// Lets a broker that was replaced carry out one more task.
+    fn work_late(&mut self) {
+        let Some((partition, mut manager)) = self.former.pop() else { return };
+        let local = examined(&partition, TopicInfo::default(), manager.stored_end(), self.clock.now()).unwrap();
+        let Some(task) = manager.next(&local, self.clock.now()) else { return };
+        self.choose_fates();
+        let done = carry_out(&self.files, &partition, manager.epoch(), &task).now_or_never();
+        self.story.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
+        if let Some(outcome) = done {
+            manager.done(&task, outcome);
+            self.former.push((partition, manager));
+        }
+    }
+
+    fn live(&mut self) {
+        match self.one_of(200) {
+            0..60 => self.produce(),
+            60..100 => self.replicate(),
+            100..160 => _ = self.work(),
+            160..170 => self.work_late(),
+            170..185 => self.broker.manager().unwrap().enforce_retention(self.clock.now()),
+            185..190 => self.replace(),
+            190..192 => {
+                let (start, end) = (self.partition().log_start_offset(), self.partition().high_watermark());
+                let to = start + self.one_of(usize::try_from(end - start).unwrap_or(0) / 8 + 1) as Offset;
+                self.partition().delete_records(to).unwrap();
+                self.deleted_to = self.deleted_to.max(to);
+                self.story.push(format!("the records before {to} are deleted"));
+            }
+            _ => {
+                self.weather = [Weather::Fine, Weather::Rough, Weather::Rough, Weather::Away][self.one_of(4)];
+                self.clock.advance(Duration::from_secs(if self.weather == Weather::Away { 3600 } else { 30 }));
+                self.story.push(format!("the store is {:?}", self.weather));
+            }
+        }
+    }
+
+    /// Returns the newest state in the store.
+    fn state(&self) -> RemoteState {
+        self.store.set(|_, _| Fate::Works);
+        let newest = self.files.newest_state(&name()).now_or_never().unwrap().unwrap();
+        newest.map(|(_, state)| state).unwrap_or_default()
+    }
+
+    /// Reads all records like a consumer, and compares them with what was acknowledged. A killed leader may have forgotten a
+    /// deletion, so some of the deleted records may be back.
+    fn read(&self) {
+        let (partition, state) = (self.partition(), self.state());
+        let log = RemoteLog { state: &state, reader: &self.files };
+        // A leader that has just started learns later from the store what was deleted.
+        let (start, end) = (partition.log_start_offset().max(state.log_start), partition.log_end_offset());
+        let (mut at, mut seen) = (start, BTreeMap::new());
+        while at < end {
+            let bytes = match partition.is_remote(at) {
+                true => log.read(at, 500, true).now_or_never().unwrap().unwrap().unwrap_or_default(),
+                false => partition.log_reader().read(at, 500, end, true).unwrap().records,
+            };
+            let from = at;
+            for batch in batches(&bytes) {
+                let batch = batch.unwrap();
+                let was_deleted = batch.base_offset() <= self.deleted_to;
+                assert!(
+                    batch.base_offset() == at || was_deleted,
+                    "a reader at {at} gets offset {}",
+                    batch.base_offset()
+                );
+                at = batch.base_offset();
+                let record = batch.records(batch.body_bytes()).next().unwrap().unwrap();
+                seen.insert(at, std::str::from_utf8(record.value.unwrap()).unwrap().trim().parse().unwrap());
+                at = batch.next_offset();
+            }
+            if at == from && at < self.deleted_to {
+                at += 1;
+            }
+            assert!(at > from, "no segment has the record at offset {at}, of {start} to {end}");
+        }
+        for (offset, value) in self.acknowledged.range(start.max(self.deleted_to)..) {
+            assert_eq!(seen.get(offset), Some(value), "the acknowledged record at offset {offset}");
+        }
+    }
+
+    /// Ends all failures, and checks that the store has what is needed and nothing else.
+    fn settle(&mut self) {
+        self.former.clear();
+        self.weather = Weather::Fine;
+        // An earlier leader may have left objects after the last sweep. The next leader finds them.
+        self.broker.kill();
+        self.start();
+        self.replicate();
+        for round in 0.. {
+            assert!(round < 10_000, "the leader never rests");
+            if !self.work() {
+                break;
+            }
+        }
+        self.broker.manager().unwrap().enforce_retention(self.clock.now());
+        self.read();
+        let state = self.state();
+        if state.leader_epoch != self.broker.epoch() {
+            // There is nothing to read or to copy, so the store was not swept.
+            return;
+        }
+        let objects = self.files.list(&name().to_string()).now_or_never().unwrap().unwrap();
+        let segments: Vec<_> = objects.iter().filter(|object| !object.contains("/state/")).collect();
+        assert_eq!(segments, state.segments.iter().map(|segment| &segment.object).collect::<Vec<_>>());
+    }
+}
+
+/// Runs a seed, and returns how many segments were copied.
+fn run(seed: u64, forgets_the_state: bool) -> usize {
+    let mut simulation = Simulation::new(seed, forgets_the_state);
+    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        for _ in 0..3 {
+            for step in 0..STEPS {
+                simulation.live();
+                if step % 20 == 0 {
+                    simulation.read();
+                }
+            }
+            simulation.settle();
+        }
+        simulation.copied
+    }));
+    lived.unwrap_or_else(|panic| {
+        if !forgets_the_state {
+            println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
+        }
+        std::panic::resume_unwind(panic)
+    })
+}
+
+#[test]
+fn no_acknowledged_record_is_lost_between_the_disks_and_the_store() {
+    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 25);
+    let copied: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
+    assert!(copied as u64 >= seeds * 20, "only {copied} segments were copied in {seeds} seeds");
+}
+
+#[test]
+fn a_segment_that_leaves_the_disk_before_the_state_lists_it_is_noticed() {
+    assert!((0..50).any(|seed| std::panic::catch_unwind(|| run(seed, true)).is_err()));
+}

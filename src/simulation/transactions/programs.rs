@@ -1,0 +1,242 @@
+//! The simulated programs. Each one has a transactional id and a group, and writes one transaction after another. A
+//! program ends at random, also in the middle of a transaction, and starts again.
+
+use bytes::Bytes;
+use strandline_common::ids::Uuid;
+use strandline_coordinator::groups::offsets::{CommitPartition, CommitReply, CommitRequest, CommitTopic};
+use strandline_coordinator::transactions::end::{EndReply, EndRequest};
+use strandline_coordinator::transactions::init::{InitReply, InitRequest};
+use strandline_coordinator::transactions::partitions::{JoinReply, JoinRequest};
+use strandline_coordinator::transactions::{Reply, TransactionShard};
+use strandline_coordinator::{Producer, ReplyToken, StepOf};
+use strandline_log::{Admission, FirstBatch, Guard, Origin};
+use strandline_protocol::ErrorCode;
+use strandline_record::{BatchBuilder, BatchOptions, ProducerState};
+
+use super::{DATA, PROGRAMS, Simulation, TIMEOUT, TOPIC};
+
+/// What a program knows of the outcome of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// No commit was requested, so it must be aborted.
+    NotCommitted,
+    /// The response to the commit was lost.
+    Unknown,
+    /// The commit was confirmed.
+    Committed,
+}
+
+/// A transaction, as its program wrote it.
+#[derive(Debug, Clone)]
+pub(super) struct Written {
+    pub(super) program: usize,
+    /// The number of acknowledged records by partition.
+    pub(super) records: [i32; 2],
+    /// Whether it commits the offset of its program's group, which is the number of the transaction.
+    pub(super) has_offset: bool,
+    pub(super) outcome: Outcome,
+}
+
+/// A running program.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Program {
+    producer: Option<Producer>,
+    /// The number of the open transaction.
+    open: Option<usize>,
+    /// Whether a step has failed, so that the transaction must be aborted.
+    has_failed: bool,
+    /// The partition of a batch without a response. It must be sent again before the commit.
+    unanswered: Option<usize>,
+    /// Whether an EndTxn without a response commits.
+    ending: Option<bool>,
+}
+
+/// A batch that is delivered late.
+pub(super) struct Late {
+    pub(super) broker: usize,
+    batch: Bytes,
+    guard: Guard,
+}
+
+/// Errors that pass: the client repeats the request.
+const PASSING: [ErrorCode; 6] = [
+    ErrorCode::CONCURRENT_TRANSACTIONS,
+    ErrorCode::NOT_COORDINATOR,
+    ErrorCode::COORDINATOR_NOT_AVAILABLE,
+    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::NETWORK_EXCEPTION,
+];
+
+impl Simulation {
+    /// Lets a program take its next step.
+    pub(super) fn work(&mut self, program: usize) {
+        if self.cluster.chance(2) {
+            self.programs[program] = Program::default();
+            return;
+        }
+        let Program { producer, open, has_failed, unanswered, ending } = self.programs[program];
+        match (producer, open, ending) {
+            (None, ..) => self.init(program),
+            (Some(producer), Some(number), Some(committed)) => self.end(program, producer, number, committed),
+            (Some(_), None, _) => {
+                self.programs[program].open = Some(self.written.len());
+                let outcome = Outcome::NotCommitted;
+                self.written.push(Written { program, records: [0; 2], has_offset: false, outcome });
+            }
+            (Some(producer), Some(number), None) => {
+                let is_empty = self.written[number].records == [0; 2] && !self.written[number].has_offset;
+                let done = match (unanswered, self.cluster.one_of(10)) {
+                    _ if has_failed => return self.end(program, producer, number, false),
+                    (Some(partition), _) => self.write(program, producer, number, partition),
+                    (None, 0..3) if !is_empty => {
+                        let committed = self.cluster.chance(75);
+                        return self.end(program, producer, number, committed);
+                    }
+                    (None, 3) => self.commit_offset(program, producer, number),
+                    (None, choice) => self.write(program, producer, number, choice % DATA.len()),
+                };
+                self.cluster.trace(format!(
+                    "{program} writes in {number} as {producer:?}: {done:?}, {:?}",
+                    self.written[number]
+                ));
+                let passes = done.err().is_none_or(|code| PASSING.contains(&code));
+                self.programs[program].has_failed = !passes;
+            }
+        }
+    }
+
+    /// Sends a request to the transaction coordinator. Returns an error if it does not run, or if the response is lost.
+    fn ask<T: TryFrom<Reply>>(
+        &mut self,
+        ask: impl FnOnce(&mut TransactionShard, ReplyToken, i64) -> StepOf<TransactionShard>,
+    ) -> Result<T, ErrorCode> {
+        let mut reply = self.cluster.ask_transactions(ask)?;
+        // The coordinator may be killed after the change is in its log, and before the client has the response.
+        if self.cluster.chance(3) {
+            self.kill(self.cluster.transaction_coordinator());
+            return Err(ErrorCode::NETWORK_EXCEPTION);
+        }
+        let reply = T::try_from(reply.try_recv().unwrap());
+        reply.map_err(|_| panic!("the response belongs to another request"))
+    }
+
+    fn init(&mut self, program: usize) {
+        let request = InitRequest {
+            transactional_id: PROGRAMS[program].into(),
+            timeout_ms: TIMEOUT.as_millis() as i32,
+            current: None,
+        };
+        let reply: Result<InitReply, _> = self.ask(|shard, token, now| shard.init(token.into(), request, now));
+        self.cluster.trace(format!("{program} begins: {reply:?}"));
+        if let Ok(Ok(producer)) = reply {
+            self.programs[program].producer = Some(producer);
+        }
+    }
+
+    /// Asks the coordinator to add a partition to a transaction, if this is the first write to it.
+    fn guard(&mut self, program: usize, producer: Producer, broker: usize, sequence: i32) -> Result<Guard, ErrorCode> {
+        let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        if self.skips_coordinator {
+            return Ok(Guard::Unchecked);
+        }
+        let batch = FirstBatch { producer_id: producer.id, epoch: producer.epoch, sequence, raises_epoch: true };
+        let guard = partition.begin_verification(batch, self.cluster.now()).map_err(|error| error.code())?;
+        if matches!(guard, Guard::Noted(_)) {
+            let transactional_id = PROGRAMS[program].to_owned();
+            let partitions = [partition.id().clone()].into();
+            let request = JoinRequest { transactional_id, producer, partitions, version: 2 };
+            let JoinReply(code) = self.ask(|shard, token, now| shard.join(token.into(), &request, now))?;
+            if code != ErrorCode::NONE {
+                return Err(code);
+            }
+        }
+        Ok(guard)
+    }
+
+    fn write(&mut self, program: usize, producer: Producer, number: usize, partition: usize) -> Result<(), ErrorCode> {
+        let (broker, sequence) = (DATA[partition], self.written[number].records[partition]);
+        let guard = self.guard(program, producer, broker, sequence)?;
+        let producer = ProducerState { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
+        let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
+        builder.append(self.cluster.now(), None, Some(number.to_string().as_bytes()), std::iter::empty());
+        let batch = builder.build().unwrap();
+        if self.cluster.chance(5) {
+            self.late.push(Late { broker, batch, guard });
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
+        }
+        self.append(broker, batch, guard)?;
+        if self.cluster.chance(5) {
+            self.programs[program].unanswered = Some(partition);
+            return Err(ErrorCode::NETWORK_EXCEPTION);
+        }
+        self.programs[program].unanswered = None;
+        self.written[number].records[partition] += 1;
+        Ok(())
+    }
+
+    fn append(&mut self, broker: usize, batch: Bytes, guard: Guard) -> Result<(), ErrorCode> {
+        let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let admission = Admission { origin: Origin::Client, guard, transaction_version: 0 };
+        let appended = partition.append_admitted(batch, admission, self.cluster.now(), true);
+        appended.map(drop).map_err(|error| error.code())
+    }
+
+    /// Delivers a batch whose program has given up on it. The transaction may have ended, and the next one may be open.
+    pub(super) fn deliver_late(&mut self) {
+        if !self.late.is_empty() {
+            let at = self.cluster.one_of(self.late.len());
+            let Late { broker, batch, guard } = self.late.swap_remove(at);
+            let done = self.append(broker, batch, guard);
+            self.cluster.trace(format!("a late batch reaches broker {broker}: {done:?}"));
+        }
+    }
+
+    fn commit_offset(&mut self, program: usize, producer: Producer, number: usize) -> Result<(), ErrorCode> {
+        let guard = self.guard(program, producer, self.cluster.group_coordinator(), -1)?;
+        let offset = i64::try_from(number).unwrap();
+        let partition = CommitPartition { partition: 0, offset, leader_epoch: -1, metadata: None };
+        let request = CommitRequest {
+            group_id: PROGRAMS[program].into(),
+            generation_id: -1,
+            member_id: String::new(),
+            group_instance_id: None,
+            knows_member_epochs: true,
+            retention_time_ms: -1,
+            topics: vec![CommitTopic { name: TOPIC.into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+        };
+        let commit = (producer, guard);
+        let mut reply = self
+            .cluster
+            .ask_groups(|groups, token, now| groups.commit_in_transaction(token.into(), request, commit, now))?;
+        let reply: CommitReply = reply.try_recv().unwrap().try_into().unwrap();
+        match reply.topics[0].1[0].1 {
+            ErrorCode::NONE => {
+                self.written[number].has_offset = true;
+                Ok(())
+            }
+            code => Err(code),
+        }
+    }
+
+    fn end(&mut self, program: usize, producer: Producer, number: usize, committed: bool) {
+        let was_sent = self.programs[program].ending.replace(committed).is_some();
+        if committed && !was_sent {
+            self.written[number].outcome = Outcome::Unknown;
+        }
+        let request = EndRequest { transactional_id: PROGRAMS[program].into(), producer, committed, version: 2 };
+        let reply: Result<EndReply, _> = self.ask(|shard, token, now| shard.end(token.into(), request, now));
+        self.cluster.trace(format!("{program} ends {number} as {producer:?}, commits: {committed}: {reply:?}"));
+        match reply.and_then(|reply| reply) {
+            Ok(next) => {
+                if committed {
+                    self.written[number].outcome = Outcome::Committed;
+                }
+                self.programs[program] = Program { producer: next, ..Program::default() };
+            }
+            Err(code) if PASSING.contains(&code) => {}
+            // The coordinator has aborted the transaction, or another program has the id.
+            Err(_) => self.programs[program] = Program::default(),
+        }
+    }
+}

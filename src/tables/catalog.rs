@@ -1,0 +1,178 @@
+//! The catalog of the tables: those routes of Iceberg's REST catalog with which programs find and read tables.
+//!
+//! | route | answer | permission |
+//! |---|---|---|
+//! | `/v1/config` | the routes that there are | - |
+//! | `/v1/namespaces` | the only namespace: `topics` | - |
+//! | `/v1/namespaces/topics/tables` | the topics that are tables, and the tables of their bad records | Describe on each |
+//! | `/v1/namespaces/topics/tables/T` | the table's current metadata | Read on the topic |
+//!
+//! Tables change only with their topics, so everything else is refused.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+use strandline_common::ids::Uuid;
+use strandline_common::principal::Principal;
+use strandline_config::{broker as broker_key, topic as key};
+use strandline_iceberg::metadata::Partitioning;
+use strandline_protocol::acl::Operation;
+use strandline_registry::percent;
+
+use super::committer::open_table;
+use super::folder::{Folder, Result, TableError, metadata_name, stored_name};
+use super::{BAD_FOLDER, BAD_TABLE, Tables, folder_name, options};
+
+/// The namespace of all tables.
+const NAMESPACE: &str = "topics";
+/// The routes, as the specification names them.
+const ROUTES: [&str; 6] = [
+    "GET /v1/{prefix}/namespaces",
+    "GET /v1/{prefix}/namespaces/{namespace}",
+    "HEAD /v1/{prefix}/namespaces/{namespace}",
+    "GET /v1/{prefix}/namespaces/{namespace}/tables",
+    "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}",
+    "HEAD /v1/{prefix}/namespaces/{namespace}/tables/{table}",
+];
+
+/// The answer to a request.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CatalogResponse {
+    /// The HTTP status.
+    pub status: u16,
+    /// The content.
+    pub body: Value,
+}
+
+impl CatalogResponse {
+    fn ok(body: Value) -> CatalogResponse {
+        CatalogResponse { status: 200, body }
+    }
+
+    /// Returns an error as the specification has it.
+    pub fn error(status: u16, kind: &str, message: &str) -> CatalogResponse {
+        CatalogResponse { status, body: json!({"error": {"message": message, "type": kind, "code": status}}) }
+    }
+}
+
+impl Tables {
+    /// Answers a request with this method and path, which may have a query.
+    pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
+        if !matches!(method, "GET" | "HEAD") {
+            let sentence = "tables change only with their topics: this catalog is for reading";
+            return CatalogResponse::error(406, "UnsupportedOperationException", sentence);
+        }
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let parent = query.split('&').find_map(|pair| percent::decode(pair.strip_prefix("parent=")?));
+        let parts: Option<Vec<_>> = path.trim_matches('/').split('/').map(percent::decode).collect();
+        let parts = parts.unwrap_or_default();
+        let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+        let no_namespace = |name: &str| {
+            let sentence = format!("there is no namespace {name}: all tables are in {NAMESPACE}");
+            CatalogResponse::error(404, "NoSuchNamespaceException", &sentence)
+        };
+        match parts.as_slice() {
+            ["v1", "config"] => CatalogResponse::ok(json!({"defaults": {}, "overrides": {}, "endpoints": ROUTES})),
+            ["v1", "namespaces"] => match parent.as_deref() {
+                None | Some("") => CatalogResponse::ok(json!({"namespaces": [[NAMESPACE]]})),
+                Some(NAMESPACE) => CatalogResponse::ok(json!({"namespaces": []})),
+                Some(other) => no_namespace(other),
+            },
+            // Engines try `topics.orders.snapshots` as a table first, and read the snapshots themselves after this error.
+            ["v1", "namespaces", namespace, "tables", name] if *namespace != NAMESPACE => {
+                let sentence = format!("there is no table {name} in this namespace: all tables are in {NAMESPACE}");
+                CatalogResponse::error(404, "NoSuchTableException", &sentence)
+            }
+            ["v1", "namespaces", name, ..] if *name != NAMESPACE => no_namespace(name),
+            ["v1", "namespaces", _] => CatalogResponse::ok(json!({"namespace": [NAMESPACE], "properties": {}})),
+            ["v1", "namespaces", _, "tables"] => {
+                let names = match self.names(client).await {
+                    Ok(names) => names,
+                    Err(error) => return failed("the list of tables", &error),
+                };
+                let names = names.into_iter().map(|name| json!({"namespace": [NAMESPACE], "name": name}));
+                CatalogResponse::ok(json!({"identifiers": names.collect::<Vec<_>>()}))
+            }
+            ["v1", "namespaces", _, "tables", name] => self.load(name, client).await,
+            _ => CatalogResponse::error(404, "NotFoundException", &format!("there is no route {path}")),
+        }
+    }
+
+    /// Returns the tables that a client may see.
+    async fn names(&self, client: (&Principal, IpAddr)) -> Result<Vec<String>> {
+        let Some(store) = &self.store else { return Ok(Vec::new()) };
+        let mut topics: Vec<_> = self.broker.read(|image| {
+            let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
+            tables.map(|topic| (topic.name.clone(), topic.id)).collect()
+        });
+        topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
+        topics.sort_unstable();
+        let folders = Folder::names(store, &self.node.cluster_id).await?;
+        let mut names = Vec::new();
+        for (topic, id) in topics {
+            for suffix in ["", BAD_TABLE] {
+                let name = format!("{topic}{suffix}");
+                if folders.iter().any(|folder| folder == stored_name(store, &folder_of(&name, id))) {
+                    names.push(name);
+                }
+            }
+        }
+        Ok(names)
+    }
+
+    async fn load(&self, name: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
+        let missing = |why: &str| CatalogResponse::error(404, "NoSuchTableException", &format!("{name}: {why}"));
+        let topic = name.strip_suffix(BAD_TABLE).unwrap_or(name);
+        if !self.broker.allows(client, Operation::Read, topic) {
+            let sentence = format!("{} is denied operation Read on topic {topic}", client.0);
+            return CatalogResponse::error(403, "ForbiddenException", &sentence);
+        }
+        let found = self.broker.read(|image| {
+            let found = image.topic(topic)?;
+            Some((found.id, self.values(image, topic)))
+        });
+        let (Some((id, Some(values))), Some(store)) = (&found, &self.store) else {
+            return missing(match &found {
+                None => "there is no such topic",
+                Some(_) => "this topic is no table: set its iceberg.mode",
+            });
+        };
+        let folder = Folder::of(store, &self.node.cluster_id, &folder_of(name, *id));
+        let mut newest = folder.newest().await;
+        if let (Ok(None), true) = (&newest, name == topic) {
+            // The topic has just been created: its leader will find the same table.
+            let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
+            let mode = values.get(key::ICEBERG_MODE);
+            newest = open_table(folder.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
+        }
+        match newest {
+            Ok(None) => missing("there was no record that could not be read"),
+            Ok(Some((version, mut metadata))) => {
+                // DuckDB compares its times with its own clock, which may be behind this one.
+                metadata.metadata_log.clear();
+                // They were checked when they were set.
+                let for_readers = options(&self.node.values(), broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS);
+                CatalogResponse::ok(json!({
+                    "metadata-location": folder.url_of(&metadata_name(version)),
+                    "metadata": serde_json::to_value(&metadata).unwrap_or_default(),
+                    "config": BTreeMap::from_iter(for_readers.unwrap_or_default()),
+                }))
+            }
+            Err(error) => failed(name, &error),
+        }
+    }
+}
+
+/// Returns the name of a table's folder.
+fn folder_of(table: &str, id: Uuid) -> String {
+    match table.strip_suffix(BAD_TABLE) {
+        Some(topic) => format!("{}{BAD_FOLDER}", folder_name(topic, id)),
+        None => folder_name(table, id),
+    }
+}
+
+fn failed(what: &str, error: &TableError) -> CatalogResponse {
+    tracing::warn!(what, %error, "the catalog could not read the object store");
+    CatalogResponse::error(503, "ServiceUnavailableException", &format!("{what}: {error}"))
+}

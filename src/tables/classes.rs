@@ -1,0 +1,124 @@
+//! The type of one JSON value, and of a column for such values.
+
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Field as ArrowField, Fields};
+use strandline_arrow::json::{Number, number_of, raw};
+use strandline_iceberg::schema::{Field, Ids, Plain, Type};
+
+/// How deep columns may contain each other. Each level takes three in the table's metadata, and parsers of JSON have limits.
+pub(super) const MAX_DEPTH: usize = 32;
+
+/// A type that is no list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leaf {
+    /// Null, or the items of an empty list.
+    Unknown,
+    Boolean,
+    /// An integer that a double holds too.
+    Small,
+    Long,
+    /// An integer of up to 20 digits.
+    Unsigned,
+    Double,
+    Text,
+    Object,
+    /// A value without a type: a list of several types, or a number with too many digits.
+    Json,
+    /// The type of a column that no JSON value has.
+    Other,
+}
+
+/// A type within this many lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Class {
+    pub(super) lists: usize,
+    pub(super) leaf: Leaf,
+}
+
+pub(super) const JSON: Class = Class { lists: 0, leaf: Leaf::Json };
+
+impl Class {
+    /// Returns the type of a value within `lists` lists; `None` if it is no JSON.
+    #[inline]
+    pub(super) fn of(value: &[u8], lists: usize) -> Option<Class> {
+        let leaf = match value {
+            [b'"', ..] => Leaf::Text,
+            [b'{', ..] => Leaf::Object,
+            [b'[', ..] if lists >= MAX_DEPTH => return Some(JSON),
+            [b'[', ..] => {
+                let empty = Class { lists: lists + 1, leaf: Leaf::Unknown };
+                let add = |all: Class, item| Some(all.join(Class::of(item, lists + 1)?).unwrap_or(JSON));
+                return raw::items(value)?.into_iter().try_fold(empty, add);
+            }
+            b"null" => Leaf::Unknown,
+            b"true" | b"false" => Leaf::Boolean,
+            _ => match number_of(value)? {
+                Number::Small => Leaf::Small,
+                Number::Long => Leaf::Long,
+                Number::Unsigned => Leaf::Unsigned,
+                Number::Double => Leaf::Double,
+                Number::Text => return Some(JSON),
+            },
+        };
+        Some(Class { lists, leaf })
+    }
+
+    /// Returns the type that holds the values of both exactly, if there is one.
+    #[inline]
+    pub(super) fn join(self, other: Class) -> Option<Class> {
+        use Leaf::{Double, Long, Small, Unknown, Unsigned};
+        match (self.leaf, other.leaf) {
+            _ if self == other => Some(self),
+            (Unknown, _) if self.lists <= other.lists => Some(other),
+            (_, Unknown) if other.lists <= self.lists => Some(self),
+            _ if self.lists != other.lists => None,
+            (Small, Long | Unsigned | Double) | (Long, Unsigned) => Some(other),
+            (Long | Unsigned | Double, Small) | (Unsigned, Long) => Some(self),
+            _ => None,
+        }
+    }
+
+    /// Returns the type of a column, with the fields of its structs.
+    pub(super) fn of_column(kind: &Type) -> (Class, &[Field]) {
+        let leaf = match kind {
+            Type::List(item) => {
+                let (inner, fields) = Class::of_column(&item.kind);
+                return (Class { lists: inner.lists + 1, ..inner }, fields);
+            }
+            Type::Struct(fields) => return (Class { lists: 0, leaf: Leaf::Object }, fields),
+            Type::Plain(Plain::Boolean) => Leaf::Boolean,
+            Type::Plain(Plain::Long) => Leaf::Long,
+            Type::Plain(Plain::Decimal(20, 0)) => Leaf::Unsigned,
+            Type::Plain(Plain::Double) => Leaf::Double,
+            Type::Plain(Plain::String) => Leaf::Text,
+            _ => Leaf::Other,
+        };
+        (Class { lists: 0, leaf }, &[])
+    }
+
+    fn plain(self) -> Plain {
+        match self.leaf {
+            Leaf::Boolean => Plain::Boolean,
+            Leaf::Small | Leaf::Long => Plain::Long,
+            Leaf::Unsigned => Plain::Decimal(20, 0),
+            Leaf::Double => Plain::Double,
+            _ => Plain::String,
+        }
+    }
+
+    /// Returns the type of a new column; its structs have no fields yet.
+    pub(super) fn column(self, ids: &mut Ids) -> Type {
+        let leaf = if self.leaf == Leaf::Object { Type::Struct(Vec::new()) } else { Type::Plain(self.plain()) };
+        let list =
+            |kind, _| Type::List(Box::new(Field { id: ids.take(), name: "element".into(), required: false, kind }));
+        (0..self.lists).fold(leaf, list)
+    }
+
+    /// Returns the type in Arrow; its structs have these fields.
+    pub(super) fn to_arrow(self, fields: Fields) -> DataType {
+        let leaf =
+            if self.leaf == Leaf::Object { DataType::Struct(fields) } else { Type::Plain(self.plain()).to_arrow() };
+        (0..self.lists).fold(leaf, |item, _| DataType::List(Arc::new(ArrowField::new_list_field(item, true))))
+    }
+}

@@ -1,0 +1,251 @@
+//! Brings a topic's new records into its table, and those that cannot be read into a second one.
+//!
+//! The leader of partition 0 does this. If two brokers believe to be the leader, only one of them can commit, and the
+//! other one starts again with the offsets of the table.
+//!
+//! **Crash:** the second table is committed first. If the broker ends before the first one is, the next broker reads the
+//! same records again, and leaves out those that the second table has by its own offsets.
+
+mod inherit;
+
+use std::collections::BTreeMap;
+
+use arrow_schema::DataType;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::shutdown::Shutdown;
+use strandline_iceberg::fields::FieldColumns;
+use strandline_iceberg::metadata::{FIELDS, Partitioning, TableMetadata};
+use strandline_iceberg::schema::{Field, Ids, Plain, Schema, Type};
+use tokio::runtime::Handle;
+
+use super::fill::{Columns, Files, Filled, Filling, Uploads, Values};
+use super::folder::{Folder, Result, TableError};
+use super::source::{Reached, Readable};
+use super::table::{Change, Table, commit_name};
+use super::{BAD_TABLE, KEY_VALUE, Tables};
+
+/// The tables of a topic.
+#[derive(Debug)]
+pub(super) struct TopicTables {
+    table: Table,
+    /// The folder of the records that cannot be read, and their table if there were any; `None` if they are dropped.
+    bad: Option<(Folder, Option<Table>)>,
+    /// The next version of each table when the other catalog last got it.
+    sent: BTreeMap<String, u64>,
+}
+
+/// Opens the table of a topic, and creates it if it does not exist.
+pub(super) async fn open_table(folder: Folder, mode: &str, by: Partitioning, now: Timestamp) -> Result<Table> {
+    let fields = if mode == KEY_VALUE { &[("value", DataType::Binary)][..] } else { &[] };
+    Table::open(folder, |location| new_table(location, fields, by, now)).await
+}
+
+/// Returns the metadata of a new table of a topic at `location`. Fields of values get their columns with the first records;
+/// `fields` has those that are known already.
+fn new_table(location: String, fields: &[(&str, DataType)], by: Partitioning, now: Timestamp) -> TableMetadata {
+    let header = [Field::plain(8, "key", true, Plain::String), Field::plain(9, "value", false, Plain::Binary)];
+    let header = Field { id: 7, name: "element".to_owned(), required: true, kind: Type::Struct(header.into()) };
+    let headers = Field { id: 6, name: "headers".to_owned(), required: true, kind: Type::List(Box::new(header)) };
+    let own = vec![
+        Field::plain(1, "partition", true, Plain::Int),
+        Field::plain(2, "offset", true, Plain::Long),
+        Field::plain(3, "timestamp", false, Plain::Timestamptz),
+        Field::plain(4, "key", false, Plain::Binary),
+        headers,
+    ];
+    let (mut schema, mut ids, mut columns) = (Schema { id: 0, fields: own }, Ids { last: 9 }, FieldColumns::default());
+    for (name, kind) in fields {
+        columns.column(name, kind, &mut schema, &mut ids);
+    }
+    let mut table = TableMetadata::new(rand::random(), location, schema, ids.last, by, now);
+    table.properties.insert(FIELDS.to_owned(), columns.to_text());
+    table
+}
+
+impl TopicTables {
+    /// Returns the tables of a topic: `table`, and that in the folder `bad` for records that cannot be read.
+    pub(super) async fn new(mut table: Table, bad: Option<Folder>, now: Timestamp) -> Result<TopicTables> {
+        table.take_over(now).await?;
+        table.follow_move(now).await?;
+        let mut bad = match bad {
+            None => None,
+            Some(folder) => Some((folder.clone(), Table::open_if_exists(folder).await?)),
+        };
+        if let Some((_, Some(table))) = &mut bad {
+            table.follow_move(now).await?;
+        }
+        Ok(TopicTables { table, bad, sent: BTreeMap::new() })
+    }
+
+    /// Returns how far each partition was read.
+    pub(super) fn reached(&self) -> BTreeMap<i32, Reached> {
+        let epochs = self.table.metadata.epochs();
+        let epoch = |partition: &i32| epochs.get(partition).copied().unwrap_or(-1);
+        self.table.metadata.offsets().into_iter().map(|(index, next)| (index, (next, epoch(&index)))).collect()
+    }
+
+    /// Returns whether records that cannot be read are dropped.
+    pub(super) fn drops_bad(&self) -> bool {
+        self.bad.is_none()
+    }
+
+    /// Returns the columns of the topic's table.
+    #[cfg(test)]
+    pub(super) fn schema(&self) -> Schema {
+        self.table.metadata.schema()
+    }
+
+    /// Writes the records after the table's offsets to data files, and commits them. Returns whether there are more.
+    ///
+    /// # Errors
+    /// After an error the tables must be opened again.
+    pub(super) async fn advance(
+        &mut self,
+        partitions: Vec<Readable>,
+        values: Values,
+        shutdown: &Shutdown,
+        now: Timestamp,
+    ) -> Result<bool> {
+        self.rewind(&partitions, now).await?;
+        let waiting = self.unread(partitions);
+        if waiting.is_empty() {
+            return Ok(false);
+        }
+        let files = |table: &Table| {
+            let name = commit_name(table.next_version());
+            Files::new(table.folder().clone(), name, columns(&table.metadata), table.metadata.partitioning())
+        };
+        let bad = self.bad.as_ref().map(|(folder, table)| match table {
+            Some(table) => (files(table), self.reached_aside(&table.metadata, &waiting)),
+            None => {
+                let metadata = new_bad_table(folder.url().to_owned(), now);
+                let files = Files::new(folder.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
+                (files, BTreeMap::new())
+            }
+        });
+        let epochs: BTreeMap<_, _> =
+            waiting.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
+        let (stop, _guard) = Shutdown::scoped();
+        let uploads = Uploads { runtime: Handle::current(), stop };
+        let filling = Filling { values, table: files(&self.table), bad, uploads };
+        let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
+        let Filled { table: files, bad: bad_files, offsets, is_full } = filled;
+        let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
+        if let (Some((folder, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty()))
+        {
+            let table = match table {
+                Some(table) => table,
+                None => {
+                    let new = |location| new_bad_table(location, now);
+                    let opened = Table::open(folder.clone(), new).await?;
+                    // Another broker has created it meanwhile, and may have added the same records.
+                    if !opened.metadata.offsets().is_empty() {
+                        return Err(TableError::Conflict);
+                    }
+                    table.insert(opened)
+                }
+            };
+            table.commit(Change::of(files, offsets.clone(), epochs.clone()), now).await?;
+            table.tidy(shutdown, now).await?;
+        }
+        self.table.commit(Change::of(files, offsets, epochs), now).await?;
+        self.table.tidy(shutdown, now).await?;
+        Ok(is_full)
+    }
+
+    /// Commits lower offsets for the partitions that lost records and have no new ones yet. If the leader epoch has stayed the
+    /// same, the loss cannot be seen any more once the log has grown again.
+    async fn rewind(&mut self, partitions: &[Readable], now: Timestamp) -> Result<()> {
+        let lost = partitions.iter().filter_map(|partition| {
+            let from = partition.lost_from.filter(|from| *from >= partition.range.end)?;
+            Some((partition.range.partition, from))
+        });
+        let lost: BTreeMap<i32, Offset> = lost.collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(
+            table = self.table.folder().url(),
+            from = ?lost,
+            "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
+        );
+        let second = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
+        for table in second.into_iter().chain([&mut self.table]) {
+            let files = Files::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
+            let known = table.metadata.offsets();
+            let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
+            table.commit(Change::of(files, offsets.collect(), BTreeMap::new()), now).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the tables to the other catalog, unless it has them already.
+    pub(super) async fn send_outside(&mut self, tables: &Tables, topic: &str) {
+        let sent = &mut self.sent;
+        let second = self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
+        for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(second) {
+            let version = table.next_version();
+            if sent.get(&name) != Some(&version) && tables.send_outside(&name, &table.metadata).await {
+                sent.insert(name, version);
+            }
+        }
+    }
+
+    /// Returns the next offset of each partition in the table of records that cannot be read.
+    fn reached_aside(&self, aside: &TableMetadata, partitions: &[Readable]) -> BTreeMap<i32, Offset> {
+        let (mut next, epochs, own) = (aside.offsets(), aside.epochs(), self.table.metadata.epochs());
+        for Readable { range, lost_from, .. } in partitions {
+            // After an attempt that failed, the table has some of the new records already.
+            if let (Some(from), Some(next)) = (lost_from, next.get_mut(&range.partition))
+                && epochs.get(&range.partition) <= own.get(&range.partition)
+            {
+                *next = (*next).min(*from);
+            }
+        }
+        next
+    }
+
+    /// Returns the partitions with records after the table's offsets.
+    fn unread(&self, partitions: Vec<Readable>) -> Vec<Readable> {
+        let known = self.table.metadata.offsets();
+        let unread = partitions.into_iter().filter_map(|mut partition| {
+            let range = &mut partition.range;
+            if let Some(next) = partition.lost_from.as_ref().or(known.get(&range.partition)) {
+                if *next < range.start {
+                    tracing::warn!(
+                        table = self.table.folder().url(),
+                        partition = range.partition,
+                        from = next,
+                        to = range.start,
+                        "records were deleted before they reached the table: it goes on at the first one that is left"
+                    );
+                }
+                range.start = range.start.max(*next);
+            }
+            (range.start < range.end).then_some(partition)
+        });
+        let unread: Vec<Readable> = unread.collect();
+        for Readable { range, lost_from, .. } in &unread {
+            if let (Some(from), Some(to)) = (lost_from, known.get(&range.partition)) {
+                tracing::warn!(
+                    table = self.table.folder().url(),
+                    partition = range.partition,
+                    from,
+                    to,
+                    "the log lost records that the table has, because its leader was elected from outside the in-sync \
+                     replicas: the table keeps them, and gets the new records with the same offsets too"
+                );
+            }
+        }
+        unread
+    }
+}
+
+fn new_bad_table(location: String, now: Timestamp) -> TableMetadata {
+    new_table(location, &[("value", DataType::Binary), ("error", DataType::Utf8)], Partitioning::Day, now)
+}
+
+fn columns(metadata: &TableMetadata) -> Columns {
+    let fields = FieldColumns::of(&metadata.properties);
+    Columns { schema: metadata.schema(), ids: metadata.last_column_id, fields }
+}

@@ -1,0 +1,293 @@
+//! Topics as Iceberg tables (`iceberg.mode`) in the object store (`object.store.url`).
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | `committer` | commits a topic's new records |
+//! | `fill` | from records to data files |
+//! | `values`, `router`, `classes` | from values to columns |
+//! | `compaction` | makes the log cleaner wait for the tables |
+//! | `source` | the records, from this broker's logs or from other leaders |
+//! | `table` | one table, and how it changes |
+//! | `upkeep` | merges small files, and deletes old ones |
+//! | `folder` | the objects of a table |
+//! | `catalog` | answers programs that look for tables |
+//! | `outside` | sends tables to another catalog |
+//!
+//! The leader of partition 0 of a topic commits its table, every `iceberg.target.lag.ms`. Any broker answers for the
+//! catalog, because it reads the store. Without an object store, nothing of this runs.
+
+mod catalog;
+mod classes;
+mod committer;
+mod compaction;
+mod fill;
+mod folder;
+mod outside;
+mod router;
+mod source;
+mod table;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod values;
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_broker::{BrokerHandle, Node, TableProvider, TableService};
+use strandline_client::network::Network;
+use strandline_common::clock::Turn;
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::metrics::samples::Samples;
+use strandline_common::metrics::table::Metric;
+use strandline_common::shutdown::Shutdown;
+use strandline_config::value::Password;
+use strandline_config::{Key, Values, broker as broker_key, topic as key};
+use strandline_iceberg::metadata::Partitioning;
+use strandline_metadata::image::TopicImage;
+use strandline_metadata::{Image, ResourceType, plan};
+use strandline_store::{self as store, Options, Store};
+use tokio::sync::Semaphore;
+
+use committer::{TopicTables, open_table};
+use fill::Values as ValueColumns;
+use folder::{Folder, TableError};
+
+pub use catalog::CatalogResponse;
+use outside::Outside;
+
+/// Gives a broker its [`Tables`].
+pub const PROVIDER: TableProvider = TableProvider { check: check_options, create: Tables::create };
+
+/// How often the broker looks for topics that have become tables, or that it leads now.
+const LOOK: Duration = Duration::from_secs(1);
+/// The delay after a failure.
+const RETRY: Duration = Duration::from_secs(5);
+/// What follows the name of a topic's folder and table for the records that cannot be read. No topic has a `~`.
+const BAD_FOLDER: &str = "-dlq";
+const BAD_TABLE: &str = "~dlq";
+/// The mode of topics that are no tables, and that of values as bytes.
+const DISABLED: &str = "disabled";
+const KEY_VALUE: &str = "key_value";
+
+/// The tables of the cluster, as one broker serves them.
+#[derive(Debug)]
+pub struct Tables {
+    node: Arc<Node>,
+    broker: BrokerHandle,
+    store: Option<Store>,
+    /// The other catalog, if there is one. It is replaced when its options change.
+    outside: Mutex<Option<Arc<Outside>>>,
+    network: OnceLock<Arc<Network>>,
+    /// The topics whose tables this broker commits, each with the time when the table had all records.
+    running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
+    progress: Mutex<compaction::Progress>,
+    /// One for each table that may be written at the same time.
+    slots: Semaphore,
+}
+
+/// A topic that is a table, and is committed by this broker.
+#[derive(Debug)]
+struct Led {
+    name: String,
+    id: Uuid,
+    /// The leaders of its partitions.
+    leaders: Vec<NodeId>,
+    lag: Duration,
+    mode: String,
+    by: Partitioning,
+    drops_bad: bool,
+}
+
+/// Checks the options for readers and for the other catalog.
+///
+/// # Errors
+/// A sentence with the config key.
+fn check_options(values: &Values) -> Result<(), String> {
+    options(values, broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS)?;
+    outside::check(values)
+}
+
+/// Returns the options in a config: `name=value`, separated by commas.
+fn options(values: &Values, key: Key<Option<Password>>) -> Result<Vec<(String, String)>, String> {
+    let parsed = store::parse(&values.get(key).unwrap_or_default());
+    parsed.map(Options::into_pairs).map_err(|error| format!("{}: {error}", key.name()))
+}
+
+/// Returns the name of a topic's folder. A topic that is created again has a table of its own.
+fn folder_name(topic: &str, id: Uuid) -> String {
+    format!("{topic}-{id}")
+}
+
+impl Tables {
+    /// Returns the tables of a broker that was started with [`PROVIDER`].
+    pub fn of(service: &dyn TableService) -> Option<&Tables> {
+        (service as &dyn Any).downcast_ref()
+    }
+
+    fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn TableService>, String> {
+        let outside = Outside::of(&broker.node().values(), broker.doors())?;
+        let tables = Arc::new(Tables {
+            node: broker.node().clone(),
+            broker,
+            store,
+            outside: Mutex::new(outside.map(Arc::new)),
+            network: OnceLock::new(),
+            running: Mutex::default(),
+            progress: Mutex::default(),
+            // Clients come first.
+            slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
+        });
+        if tables.store.is_some() {
+            tables.hold_compaction();
+        }
+        Ok(tables)
+    }
+
+    /// Returns whether a topic is a table, with its configs.
+    fn values(&self, image: &Image, topic: &str) -> Option<Values> {
+        image.configs(ResourceType::Topic, topic)?.get(key::ICEBERG_MODE.name())?;
+        let (values, _) = plan::topic_values(image, &self.node.values(), topic);
+        (values.get(key::ICEBERG_MODE) != DISABLED).then_some(values)
+    }
+
+    fn led_in(&self, image: &Image, topic: &TopicImage) -> Option<Led> {
+        topic.partitions.first().filter(|first| first.leader == self.node.id)?;
+        let values = self.values(image, &topic.name)?;
+        let lag = u64::try_from(values.get(key::ICEBERG_TARGET_LAG_MS)).unwrap_or_default();
+        let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
+        Some(Led {
+            name: topic.name.clone(),
+            id: topic.id,
+            leaders,
+            lag: Duration::from_millis(lag),
+            mode: values.get(key::ICEBERG_MODE),
+            by: Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC)),
+            drops_bad: values.get(key::ICEBERG_INVALID_RECORD_ACTION) == "drop",
+        })
+    }
+
+    /// Returns the topics whose tables this broker commits.
+    fn led(&self) -> Vec<Led> {
+        self.broker.read(|image| image.topics().filter_map(|topic| self.led_in(image, topic)).collect())
+    }
+
+    /// Notes that a table has all records from before `now`.
+    fn note_current(&self, topic: &str, id: Uuid, now: Timestamp) {
+        self.running.lock().insert(id, (topic.to_owned(), now));
+    }
+
+    /// Commits a table until another broker leads its topic, or it is no table any more.
+    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: Turn) {
+        let mut table = None;
+        loop {
+            let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
+            let Some(led) = led else { break };
+            let began = self.node.clock.now();
+            // The store may not respond for minutes. The next committer deletes what this one leaves.
+            let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
+            let next = match advanced {
+                Ok(true) => continue,
+                Ok(false) => {
+                    self.note_current(&name, id, began);
+                    led.lag
+                }
+                Err(TableError::Stopping) => return,
+                Err(error) => {
+                    // It may have changed, also by the attempt that failed.
+                    table = None;
+                    tracing::warn!(topic = name, %error, "could not add records to a table: trying again");
+                    RETRY.min(led.lag)
+                }
+            };
+            let next = self.node.clock.turn(next);
+            drop(turn);
+            turn = tokio::select! {
+                turn = next => turn,
+                () = self.node.shutdown.begun() => return,
+            };
+        }
+        self.running.lock().remove(&id);
+        drop(turn);
+    }
+
+    /// Adds the new records to the topic's tables; returns whether there are more.
+    async fn advance(&self, led: &Led, tables: &mut Option<TopicTables>) -> Result<bool, TableError> {
+        let Some(store) = &self.store else { return Ok(false) };
+        let _slot = self.slots.acquire().await.map_err(|_| TableError::Stopping)?;
+        let now = self.node.clock.now();
+        // Other brokers may not respond, and this one does not while it stops.
+        let (stop, _guard) = Shutdown::scoped();
+        let tables = match tables {
+            Some(tables) if tables.drops_bad() == led.drops_bad => tables,
+            _ => {
+                let name = folder_name(&led.name, led.id);
+                let bad =
+                    (!led.drops_bad).then(|| Folder::of(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
+                let table = open_table(Folder::of(store, &self.node.cluster_id, &name), &led.mode, led.by, now).await?;
+                let mut opened = TopicTables::new(table, bad, now).await?;
+                let origin = self.broker.read(|image| image.origin_of(&led.name));
+                opened.inherit(store, origin, &self.node.shutdown, now).await?;
+                tables.insert(opened)
+            }
+        };
+        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &tables.reached(), &stop).await?;
+        // After the ends of the partitions, so that the schema of each record before them is known.
+        let values = match led.mode.as_str() {
+            "json" => ValueColumns::Json,
+            "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
+            _ => ValueColumns::Bytes,
+        };
+        let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
+        self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
+        tables.send_outside(self, &led.name).await;
+        Ok(is_full)
+    }
+}
+
+impl TableService for Tables {
+    fn start(self: Arc<Tables>) {
+        if self.store.is_none() {
+            return;
+        }
+        self.node.shutdown.spawn(self.clone().follow_offsets(self.node.clock.busy()));
+        let tables = self.clone();
+        // Keeps the clock busy until the first wait.
+        let mut turn = self.node.clock.busy();
+        self.node.shutdown.spawn(async move {
+            if !tables.broker.until_joined().await {
+                return;
+            }
+            loop {
+                for led in tables.led() {
+                    if !tables.running.lock().contains_key(&led.id) {
+                        tables.note_current(&led.name, led.id, tables.node.clock.now());
+                        let turn = tables.node.clock.busy();
+                        tables.node.shutdown.spawn(tables.clone().keep(led.name, led.id, turn));
+                    }
+                }
+                let next = tables.node.clock.turn(LOOK);
+                drop(turn);
+                turn = tokio::select! {
+                    turn = next => turn,
+                    () = tables.node.shutdown.begun() => return,
+                };
+            }
+        });
+    }
+
+    fn lag_ms(&self, id: Uuid) -> Option<i64> {
+        self.running.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
+    }
+
+    fn add_metrics(&self, samples: &mut Samples) {
+        let now = self.node.clock.now();
+        for (topic, at) in self.running.lock().values() {
+            samples.add(Metric::TableLag, &[topic], (now - at) as f64 / 1000.0);
+        }
+    }
+}

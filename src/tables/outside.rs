@@ -1,0 +1,256 @@
+//! Sends the commits of tables to another catalog too (`iceberg.rest.catalog.url`), by Iceberg's REST protocol.
+//!
+//! | option | meaning |
+//! |---|---|
+//! | `warehouse` | the warehouse there, if it has several |
+//! | `namespace` | the namespace of the tables; `topics` if it is not set |
+//! | `token` | a token for each request |
+//! | `credential` | `id:secret`, for which the catalog gives tokens |
+//! | `scope`, `oauth2-server-uri` | what to request a token for, and where |
+//! | `ssl.*` | TLS, as for clients of Kafka |
+//!
+//! The other catalog gets each commit after the table has it. If it does not answer, it gets them together later.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use strandline_config::security::SecurityKeys;
+use strandline_config::{Scope, Values, broker as key};
+use strandline_connection::Doors;
+use strandline_iceberg::metadata::TableMetadata;
+use strandline_iceberg::rest::{self, Origin};
+use strandline_registry::percent;
+use strandline_security::http::{Content, Url, exchange};
+use strandline_security::tls::{TlsClient, TlsSettings};
+use tokio::sync::OnceCell;
+
+use super::Tables;
+
+/// The options, besides those of TLS.
+const OPTIONS: [&str; 6] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri"];
+/// How long a request may take.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The largest response.
+const LARGEST: usize = 64 << 20;
+
+/// Another catalog.
+#[derive(Debug)]
+pub(crate) struct Outside {
+    url: Url,
+    options: Vec<(String, String)>,
+    tls: Option<TlsClient>,
+    doors: Doors,
+    /// The beginning of all paths, which the catalog names, once the namespace exists.
+    prefix: OnceCell<String>,
+}
+
+impl Outside {
+    /// Returns the catalog in a broker's configs; `None` if there is none.
+    ///
+    /// # Errors
+    /// A sentence with the config key.
+    pub(crate) fn of(values: &Values, doors: &Doors) -> Result<Option<Outside>, String> {
+        let Some(url) = url(values)? else { return Ok(None) };
+        let options = options(values)?;
+        let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
+        Ok(Some(Outside { url, options, tls, doors: doors.clone(), prefix: OnceCell::new() }))
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    fn namespace(&self) -> &str {
+        self.option("namespace").unwrap_or("topics")
+    }
+
+    /// Brings the table of this name there to the state of `own`. Many catalogs allow only small letters, digits and `_`.
+    ///
+    /// # Errors
+    /// A sentence about the catalog.
+    pub(super) async fn send(&self, name: &str, own: &TableMetadata) -> Result<(), String> {
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+        let plain: String =
+            name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
+        let token = self.token().await?;
+        let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
+        let token = token.as_deref();
+        let path_of = |name: &str| format!("{prefix}/namespaces/{}/tables/{name}", percent::encode(self.namespace()));
+        let mut path = path_of(&plain);
+        let mut copy = self.copy(&path, own, token).await?;
+        if rest::origin(own, &copy) == Origin::OtherTopic {
+            path = path_of(&format!("{plain}_{:08x}", crc32c::crc32c(name.as_bytes())));
+            copy = self.copy(&path, own, token).await?;
+        }
+        if rest::origin(own, &copy) == Origin::DeletedTopic {
+            // Its files stay.
+            self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
+            copy = self.copy(&path, own, token).await?;
+        }
+        if let Some(request) = rest::update(own, &copy)? {
+            self.understood(self.ask("POST", &path, Some(&request), token).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the table at a path, which is created like `own` if there is none.
+    async fn copy(&self, path: &str, own: &TableMetadata, token: Option<&str>) -> Result<TableMetadata, String> {
+        let copy = match self.ask("GET", path, None, token).await? {
+            (404, _) => self.understood(self.ask("POST", path, Some(&rest::create(own)), token).await?)?,
+            answer => self.understood(answer)?,
+        };
+        TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
+    }
+
+    /// Returns the beginning of the paths, and creates the namespace.
+    async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
+        let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
+        let path = format!("/v1/config{}", warehouse.unwrap_or_default());
+        let config = self.understood(self.ask("GET", &path, None, token).await?)?;
+        let named = ["overrides", "defaults"].iter().find_map(|part| config[part]["prefix"].as_str());
+        let prefix = named.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
+        let body = json!({"namespace": [self.namespace()], "properties": {}});
+        match self.ask("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
+            (409, _) => {}
+            answer => drop(self.understood(answer)?),
+        }
+        Ok(prefix)
+    }
+
+    /// Returns the token for requests, if the catalog needs one.
+    async fn token(&self) -> Result<Option<String>, String> {
+        let Some(credential) = self.option("credential") else { return Ok(self.option("token").map(str::to_owned)) };
+        let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
+        let scope = self.option("scope").unwrap_or("catalog");
+        let form =
+            [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret), ("scope", scope)];
+        let form: Vec<_> = form.iter().map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
+        let form = form.join("&");
+        let url = match self.option("oauth2-server-uri") {
+            Some(text) => Url::parse(text).ok_or_else(|| format!("oauth2-server-uri is {text}: it must be a URL"))?,
+            None => self.at("/v1/oauth/tokens"),
+        };
+        let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
+        let answer = self.understood(self.exchange(&url, "POST", body, None).await?)?;
+        let token = answer["access_token"].as_str().map(str::to_owned);
+        token.map(Some).ok_or_else(|| format!("{}:{} has given no token", url.host, url.port))
+    }
+
+    fn at(&self, path: &str) -> Url {
+        Url { path: format!("{}{path}", self.url.path.trim_end_matches('/')), ..self.url.clone() }
+    }
+
+    async fn ask(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        token: Option<&str>,
+    ) -> Result<(u16, Value), String> {
+        let text = body.map(Value::to_string);
+        let body = text.as_ref().map(|text| ("application/json", text.as_bytes()));
+        self.exchange(&self.at(path), method, body, token).await
+    }
+
+    async fn exchange(
+        &self,
+        url: &Url,
+        method: &str,
+        body: Option<(&str, &[u8])>,
+        token: Option<&str>,
+    ) -> Result<(u16, Value), String> {
+        let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
+        let tls = self.tls.as_ref().filter(|_| url.is_secure);
+        let content = Content { method, body, largest: LARGEST };
+        let response = tokio::select! {
+            response = exchange(&self.doors.transport, tls, url, &headers, content) => response?,
+            () = self.doors.clock.sleep(PATIENCE) => {
+                return Err(format!("{}:{}: no answer within {PATIENCE:?}", url.host, url.port));
+            }
+        };
+        Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
+    }
+
+    /// Returns the content of a successful answer.
+    fn understood(&self, (status, body): (u16, Value)) -> Result<Value, String> {
+        if (200..300).contains(&status) {
+            return Ok(body);
+        }
+        let reason = body["error"]["message"].as_str().or(body["error_description"].as_str()).unwrap_or_default();
+        Err(format!("{}:{} answers with HTTP status {status}: {reason}", self.url.host, self.url.port))
+    }
+}
+
+/// Reads the options of TLS, which are those of Kafka's clients.
+fn tls(url: &Url, options: &[(String, String)]) -> Result<TlsClient, String> {
+    let server = format!("{}:{}", url.host, url.port);
+    let own = options.iter().filter(|(name, _)| name.starts_with("ssl."));
+    let own = own.map(|(name, value)| (name.as_str(), value.as_str())).chain([("bootstrap.servers", server.as_str())]);
+    let name = key::ICEBERG_REST_CATALOG_OPTIONS.name();
+    let (own, _) = Values::client(Scope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
+    let settings = TlsSettings::of(&SecurityKeys::of_client(&own)).map_err(|error| error.0)?;
+    TlsClient::new(&settings, true).map_err(|error| error.0)
+}
+
+/// Returns the options of the other catalog.
+///
+/// # Errors
+/// A sentence with the config key.
+pub(super) fn options(values: &Values) -> Result<Vec<(String, String)>, String> {
+    let key = key::ICEBERG_REST_CATALOG_OPTIONS;
+    let options = super::options(values, key)?;
+    for (name, value) in &options {
+        if !OPTIONS.contains(&name.as_str()) && !name.starts_with("ssl.") {
+            return Err(format!(
+                "{}: the catalog has no option {name}: it has {}, ssl.*",
+                key.name(),
+                OPTIONS.join(", ")
+            ));
+        }
+        if value.is_empty() {
+            return Err(format!("{}: the option {name} is empty: give it a value, or leave it out", key.name()));
+        }
+    }
+    Ok(options)
+}
+
+/// Returns the URL of the catalog in a broker's configs.
+fn url(values: &Values) -> Result<Option<Url>, String> {
+    let name = key::ICEBERG_REST_CATALOG_URL.name();
+    let parse = |text: String| {
+        Url::parse(&text).ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))
+    };
+    values.get(key::ICEBERG_REST_CATALOG_URL).map(parse).transpose()
+}
+
+/// Checks the URL and the options of the catalog, and reads its certificates.
+pub(crate) fn check(values: &Values) -> Result<(), String> {
+    let options = options(values)?;
+    url(values)?.filter(|url| url.is_secure).map_or(Ok(()), |url| tls(&url, &options).map(drop))
+}
+
+impl Tables {
+    /// Sends a table to the other catalog, if there is one. Returns whether the copy there is up to date.
+    pub(super) async fn send_outside(&self, name: &str, own: &TableMetadata) -> bool {
+        let sent = async {
+            let Some(outside) = self.outside()? else { return Ok(()) };
+            outside.send(name, own).await
+        };
+        let warn = |error: &String| {
+            tracing::warn!(table = name, error, "could not send a commit to the other catalog: trying again later");
+        };
+        sent.await.inspect_err(warn).is_ok()
+    }
+
+    /// Returns the other catalog with the current options, which change when a token expires.
+    fn outside(&self) -> Result<Option<Arc<Outside>>, String> {
+        let (values, mut outside) = (self.node.values(), self.outside.lock());
+        if let Some(known) = &*outside
+            && known.options != options(&values)?
+        {
+            *outside = Outside::of(&values, &known.doors)?.map(Arc::new);
+        }
+        Ok(outside.clone())
+    }
+}

@@ -1,0 +1,448 @@
+//! Sends each value in a JSON object to the column of its own type, whatever other records have.
+//!
+//! An object is written again with the ids of the columns as the names of its fields, and the decoder of JSON reads that.
+//! If a value has no column, the columns grow first:
+//!
+//! | the value | its column |
+//! |---|---|
+//! | is the first of its field | has the field's name; integers and fractions of the same records share one of doubles |
+//! | has another type than the field's columns | is beside them, at its own depth: `delay_string` |
+//! | has no type: a mixed list, an object without values, or too deep | has it as JSON: `tags_json` |
+//! | is in an object with too many names, which is a map | `other_fields` has all such fields as one JSON object |
+
+use std::collections::{HashMap, HashSet};
+use std::io::Write;
+
+use arrow_schema::{Field as ArrowField, Fields};
+use strandline_arrow::json::raw::{self, Member};
+use strandline_iceberg::fields::{FieldColumns, Notes, Role, short_name};
+use strandline_iceberg::schema::{FIELD_ID, Field, Ids};
+
+use super::classes::{Class, JSON, Leaf, MAX_DEPTH};
+use super::fill::Columns;
+
+/// How many fields of the values get columns in any case, and how many of an object within them. Beyond that, only the
+/// fields of an object that has at least a fourth of all names do.
+const FREE_NAMES: [usize; 2] = [256, 128];
+/// How many columns a table has at most, with those within others.
+const MOST_COLUMNS: usize = 10_000;
+/// How many cells the lists of one record may have. Each item has one in every column of its struct.
+const MOST_CELLS: usize = 1 << 22;
+const OTHERS: &str = "other_fields";
+
+/// Why an object cannot be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stuck {
+    NoJson,
+    NoColumn,
+}
+
+/// The columns for the fields of an object.
+#[derive(Debug, Default)]
+struct Object {
+    slots: Vec<Slot>,
+    by_name: HashMap<String, usize>,
+    /// The id of the column for the fields without one.
+    others: Option<i32>,
+    /// How many cells one object takes.
+    width: usize,
+}
+
+/// The columns of one field, the oldest first.
+#[derive(Debug)]
+struct Slot {
+    name: String,
+    columns: Vec<Column>,
+    /// The number of the last object with this field.
+    stamp: u64,
+}
+
+#[derive(Debug)]
+struct Column {
+    id: i32,
+    /// The id as the name of a field: `"12":`.
+    key: Vec<u8>,
+    class: Class,
+    object: Object,
+}
+
+impl Column {
+    fn new(id: i32, class: Class, object: Object) -> Column {
+        Column { id, key: format!("\"{id}\":").into_bytes(), class, object }
+    }
+}
+
+/// What all objects share.
+#[derive(Debug)]
+struct State {
+    ids: Ids,
+    /// The id from which on columns are not in the table yet, so that their types may change.
+    first_new: i32,
+    count: usize,
+    stamp: u64,
+    cells: usize,
+    /// Whether a column of text takes any value, as JSON Schemas need it for values that they do not describe.
+    has_any: bool,
+}
+
+/// The columns of a table's values; see the module.
+#[derive(Debug)]
+pub(super) struct Router {
+    root: Object,
+    state: State,
+}
+
+impl Router {
+    /// Creates it for a table. With `has_any`, a column of text takes the values that have no other one.
+    pub(super) fn new(columns: &Columns, has_any: bool) -> Router {
+        let FieldColumns { top, notes } = &columns.fields;
+        let names: HashMap<i32, &str> =
+            top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
+        let (ids, first_new) = (Ids { last: columns.ids }, columns.ids + 1);
+        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, has_any };
+        let mut root = Object::of(&columns.schema.fields, notes, Some(&names), &mut state.count);
+        root.finish(first_new);
+        Router { root, state }
+    }
+
+    /// Appends an object with the ids of columns as its names; returns how many cells it takes. With `is_last`, a value
+    /// without a column of its type gets one for JSON.
+    pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, Stuck> {
+        let start = out.len();
+        self.state.cells = self.root.width;
+        let written = self.root.write(json, 0, is_last, &mut self.state, out);
+        written.inspect_err(|_| out.truncate(start)).map(|()| self.state.cells)
+    }
+
+    /// Adds the columns that these objects need.
+    pub(super) fn grow<'a>(&mut self, objects: impl Iterator<Item = &'a [u8]>) {
+        objects.for_each(|json| self.root.grow(json, 0, &mut self.state));
+        self.root.finish(self.state.first_new);
+    }
+
+    /// Returns the fields that the decoder reads.
+    pub(super) fn fields(&self) -> Fields {
+        self.root.fields()
+    }
+
+    /// Adds the new columns to the table's.
+    pub(super) fn store(mut self, columns: &mut Columns) {
+        self.root.store(&mut columns.schema.fields, &mut columns.fields, true, &mut self.state.ids);
+        columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new);
+        columns.ids = self.state.ids.last;
+    }
+}
+
+impl Object {
+    /// Returns the columns of a struct, or with `top` those of a table that belong to fields of these names.
+    fn of(fields: &[Field], notes: &Notes, top: Option<&HashMap<i32, &str>>, count: &mut usize) -> Object {
+        let mut object = Object::default();
+        for field in fields {
+            let (class, inner) = Class::of_column(&field.kind);
+            let class = match notes.roles.get(&field.id) {
+                Some(Role::Others) => {
+                    object.others = Some(field.id);
+                    continue;
+                }
+                Some(Role::Replaced) => continue,
+                Some(Role::Json) => JSON,
+                Some(Role::Empty) => Class { leaf: Leaf::Unknown, ..class },
+                None => class,
+            };
+            let Some(name) = top.map_or(Some(notes.source(field)), |names| names.get(&field.id).copied()) else {
+                continue;
+            };
+            *count += 1;
+            let (slot, inner) = (object.slot(name), Object::of(inner, notes, None, count));
+            object.slots[slot].columns.push(Column::new(field.id, class, inner));
+        }
+        object
+    }
+
+    fn slot(&mut self, name: &str) -> usize {
+        let index = *self.by_name.entry(name.to_owned()).or_insert(self.slots.len());
+        if index == self.slots.len() {
+            self.slots.push(Slot { name: name.to_owned(), columns: Vec::new(), stamp: 0 });
+        }
+        index
+    }
+
+    /// Returns the index of a field, which is probably `guess`.
+    #[inline]
+    fn find(&self, name: &str, guess: usize) -> Option<usize> {
+        if self.slots.get(guess).is_some_and(|slot| slot.name == name) {
+            Some(guess)
+        } else {
+            self.by_name.get(name).copied()
+        }
+    }
+
+    fn write(
+        &mut self,
+        json: &[u8],
+        depth: usize,
+        is_last: bool,
+        state: &mut State,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Stuck> {
+        self.write_members(raw::members(json).ok_or(Stuck::NoJson)?, depth, is_last, state, out)
+    }
+
+    fn write_members(
+        &mut self,
+        members: Vec<Member<'_>>,
+        depth: usize,
+        is_last: bool,
+        state: &mut State,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Stuck> {
+        state.stamp += 1;
+        let (start, stamp, mut guess, mut others) = (out.len(), state.stamp, 0, Vec::new());
+        out.push(b'{');
+        for (name, value) in &members {
+            let slot = self.find(name, guess);
+            if let Some(slot) = slot {
+                guess = slot + 1;
+                if std::mem::replace(&mut self.slots[slot].stamp, stamp) == stamp {
+                    out.truncate(start);
+                    return self.write_members(last_ones(&members), depth, is_last, state, out);
+                }
+            }
+            if *value == b"null" {
+                continue;
+            }
+            let class = Class::of(value, 0).ok_or(Stuck::NoJson)?;
+            match slot
+                .map_or(Err(Stuck::NoColumn), |slot| self.slots[slot].write(value, class, depth, is_last, state, out))
+            {
+                Err(Stuck::NoColumn) if is_last => {
+                    others.extend(others.is_empty().then_some(b'{'));
+                    raw::put_name(&mut others, name);
+                    others.extend_from_slice(value);
+                }
+                written => written.map(|()| out.push(b','))?,
+            }
+        }
+        if !others.is_empty() {
+            let id = *self.others.get_or_insert_with(|| state.ids.take());
+            // Writing to a Vec cannot fail.
+            let _ = write!(out, "\"{id}\":");
+            out.extend(others.into_iter().chain(*b"},"));
+        }
+        out.pop_if(|last| *last == b',');
+        out.push(b'}');
+        Ok(())
+    }
+
+    fn grow(&mut self, json: &[u8], depth: usize, state: &mut State) {
+        let members = last_ones(&raw::members(json).unwrap_or_default());
+        let most = FREE_NAMES[depth.min(1)].max(4 * members.len());
+        for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
+            let has_room = self.slots.len() < most && state.count < MOST_COLUMNS;
+            let slot = self.by_name.get(&**name).copied().or_else(|| has_room.then(|| self.slot(name)));
+            if let (Some(slot), Some(class)) = (slot, Class::of(value, 0)) {
+                self.slots[slot].grow(value, class, depth, state);
+            }
+        }
+    }
+
+    /// Removes new structs without fields, which Parquet lacks, and counts the cells.
+    fn finish(&mut self, first_new: i32) {
+        self.width = 1;
+        for slot in &mut self.slots {
+            slot.columns.retain_mut(|column| {
+                column.object.finish(first_new);
+                self.width += if column.class.lists == 0 { column.object.width } else { 1 };
+                let is_empty = column.object.slots.iter().all(|slot| slot.columns.is_empty());
+                !(column.class.leaf == Leaf::Object && column.id >= first_new && is_empty)
+            });
+        }
+    }
+
+    fn fields(&self) -> Fields {
+        let columns =
+            self.slots.iter().flat_map(|slot| &slot.columns).filter(|column| column.class.leaf != Leaf::Other);
+        let columns = columns.map(|column| (column.id, column.class.to_arrow(column.object.fields())));
+        let all = columns.chain(self.others.map(|id| (id, JSON.to_arrow(Fields::empty()))));
+        let id = |id: i32| HashMap::from([(FIELD_ID.to_owned(), id.to_string())]);
+        all.map(|(own, kind)| ArrowField::new(own.to_string(), kind, true).with_metadata(id(own))).collect()
+    }
+
+    fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut Ids) {
+        let mut places: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
+        for slot in &self.slots {
+            // Whether a column has the name of the field itself.
+            let mut is_named = false;
+            for Column { id, class, object, .. } in &slot.columns {
+                if !places.contains_key(id) {
+                    let kind = class.column(ids);
+                    let mut name = match (*class == JSON, is_named) {
+                        (true, _) => format!("{}_json", slot.name),
+                        (_, true) => format!("{}_{}", slot.name, short_name(&kind)),
+                        _ => slot.name.clone(),
+                    };
+                    // The first lists with items take over the name of the empty ones.
+                    let is_empty = |it: &&Column| known.notes.roles.get(&it.id) == Some(&Role::Empty);
+                    let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
+                    if let Some(old) = empty.and_then(|old| places.get(&old.id)).map(|at| &mut fields[*at]) {
+                        name = old.name.clone();
+                        old.name.push_str("_empty");
+                        known.notes.roles.insert(old.id, Role::Replaced);
+                        known.notes.sources.extend((!is_top).then(|| (old.id, slot.name.clone())));
+                    }
+                    match is_top {
+                        true => known.top.entry(slot.name.clone()).or_default().push(*id),
+                        false => known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone()))),
+                    }
+                    places.insert(*id, fields.len());
+                    fields.push(Field { id: *id, name, required: false, kind });
+                }
+                is_named |= *class != JSON;
+                match class.leaf {
+                    Leaf::Json => known.notes.roles.insert(*id, Role::Json),
+                    Leaf::Unknown => known.notes.roles.insert(*id, Role::Empty),
+                    _ => known.notes.roles.remove(id),
+                };
+                if let Some(inner) = fields[places[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
+                    object.store(inner, known, false, ids);
+                }
+            }
+        }
+        if let Some(id) = self.others.filter(|id| !places.contains_key(id)) {
+            fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.column(ids) });
+            known.notes.roles.insert(id, Role::Others);
+        }
+    }
+}
+
+impl Slot {
+    /// Returns how well a column holds a value, 0 being the best; `None` if it does not.
+    #[inline]
+    fn rank(column: Class, value: &[u8], class: Class, state: &State) -> Option<usize> {
+        match column.leaf {
+            Leaf::Double | Leaf::Unsigned if column != class && column.join(class) == Some(column) => Some(1),
+            Leaf::Unknown if column.join(class) == Some(column) => Some(1),
+            _ if column.join(class) == Some(column) => Some(0),
+            Leaf::Text if state.has_any && column.lists <= usize::from(value.starts_with(b"[")) => Some(2),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn write(
+        &mut self,
+        value: &[u8],
+        class: Class,
+        depth: usize,
+        is_last: bool,
+        state: &mut State,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Stuck> {
+        let start = out.len();
+        // Old tables may have several structs for one field: one that has all columns is better than the first.
+        for (rank, is_last) in [(0, false), (1, false), (2, false)].into_iter().chain(is_last.then_some((0, true))) {
+            for column in &mut self.columns {
+                if Slot::rank(column.class, value, class, state) != Some(rank) {
+                    continue;
+                }
+                out.extend_from_slice(&column.key);
+                let cells = state.cells;
+                match column.write(value, column.class.lists, depth, is_last, state, out) {
+                    Err(Stuck::NoColumn) => {
+                        out.truncate(start);
+                        state.cells = cells;
+                    }
+                    written => return written,
+                }
+            }
+        }
+        let column = is_last.then(|| self.column_for(JSON, state)).flatten().ok_or(Stuck::NoColumn)?;
+        out.extend_from_slice(&self.columns[column].key);
+        out.extend_from_slice(value);
+        Ok(())
+    }
+
+    /// Returns the index of the column of this type, which is added if there is none and the table has room.
+    fn column_for(&mut self, class: Class, state: &mut State) -> Option<usize> {
+        let known = self.columns.iter().position(|column| column.class == class);
+        if known.is_none() && state.count < MOST_COLUMNS {
+            state.count += 1;
+            self.columns.push(Column::new(state.ids.take(), class, Object::default()));
+            return Some(self.columns.len() - 1);
+        }
+        known
+    }
+
+    fn grow(&mut self, value: &[u8], class: Class, depth: usize, state: &mut State) {
+        state.cells = 0;
+        if self.write(value, class, depth, false, state, &mut Vec::new()).is_ok() {
+            return;
+        }
+        let first_new = state.first_new;
+        let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
+            let wider = column.class.join(class)?;
+            // In the table, the items of empty lists are strings.
+            let is_same = wider == column.class || wider == Class { leaf: Leaf::Text, ..column.class };
+            let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH;
+            (is_same || is_new).then(|| column.class = wider).map(|()| index)
+        });
+        let class =
+            if depth + class.lists + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH { JSON } else { class };
+        if let Some(index) = wider.or_else(|| self.column_for(class, state)) {
+            let column = &mut self.columns[index];
+            column.grow(value, column.class.lists, depth, state);
+        }
+    }
+}
+
+impl Column {
+    /// Writes a value that is within this many more lists.
+    #[inline]
+    fn write(
+        &mut self,
+        value: &[u8],
+        lists: usize,
+        depth: usize,
+        is_last: bool,
+        state: &mut State,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Stuck> {
+        if self.class.leaf != Leaf::Object || value == b"null" {
+            out.extend_from_slice(value);
+            return Ok(());
+        }
+        if lists == 0 {
+            return self.object.write(value, depth + 1, is_last, state, out);
+        }
+        let items = raw::items(value).ok_or(Stuck::NoJson)?;
+        state.cells += items.len() * self.object.width;
+        if state.cells > MOST_CELLS {
+            return Err(Stuck::NoColumn);
+        }
+        out.push(b'[');
+        for (index, item) in items.into_iter().enumerate() {
+            out.extend((index > 0).then_some(b','));
+            self.write(item, lists - 1, depth + 1, is_last, state, out)?;
+        }
+        out.push(b']');
+        Ok(())
+    }
+
+    fn grow(&mut self, value: &[u8], lists: usize, depth: usize, state: &mut State) {
+        match (self.class.leaf, lists) {
+            (Leaf::Object, 0) => self.object.grow(value, depth + 1, state),
+            (Leaf::Object, _) => {
+                raw::items(value).into_iter().flatten().for_each(|it| self.grow(it, lists - 1, depth + 1, state))
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the last field of each name: as for most parsers, only that one counts.
+fn last_ones<'a>(members: &[Member<'a>]) -> Vec<Member<'a>> {
+    let mut names = HashSet::new();
+    let mut last: Vec<Member<'a>> = members.iter().rev().filter(|(name, _)| names.insert(name)).cloned().collect();
+    last.reverse();
+    last
+}

@@ -1,0 +1,241 @@
+//! One table as its committer knows it.
+//!
+//! ```text
+//! data files -> manifest -> manifest list -> v<next>.metadata.json
+//! ```
+//! **Crash:** before the last step, the files that were written are in no list, and the table is as before. With the
+//! last step, the rows and the offsets after them are in the table together.
+
+use std::collections::BTreeMap;
+
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list, write_list, write_manifest};
+use strandline_iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
+
+use super::fill::{Columns, Files};
+use super::folder::{Folder, Result, TableError, commit_prefix, metadata_name};
+
+/// How many snapshots can be read, and how many more there are before some expire.
+const SNAPSHOTS: usize = 100;
+const MORE: usize = 20;
+
+/// The table; see the module.
+#[derive(Debug)]
+pub(super) struct Table {
+    folder: Folder,
+    version: u64,
+    pub(super) metadata: TableMetadata,
+    manifests: Vec<Manifest>,
+}
+
+/// What a commit changes.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// The new data files.
+    files: Vec<DataFile>,
+    /// The columns with them.
+    columns: Columns,
+    /// The next offset of each partition that was read.
+    offsets: BTreeMap<i32, Offset>,
+    /// The leader epochs at these offsets.
+    epochs: BTreeMap<i32, LeaderEpoch>,
+}
+
+impl Change {
+    /// Returns the change that adds these files.
+    pub(super) fn of(files: Files, offsets: BTreeMap<i32, Offset>, epochs: BTreeMap<i32, LeaderEpoch>) -> Change {
+        Change { files: files.files, columns: files.columns, offsets, epochs }
+    }
+}
+
+/// Returns the names of the objects of one commit.
+pub(super) fn commit_name(version: u64) -> String {
+    format!("{}{:08x}", commit_prefix(version), rand::random::<u32>())
+}
+
+fn totals<'a>(files: impl Iterator<Item = &'a DataFile>) -> [i64; 3] {
+    files.fold([0; 3], |[files, rows, bytes], file| [files + 1, rows + file.rows, bytes + file.bytes])
+}
+
+impl Table {
+    /// Opens the table in a folder; if there is none, `new` returns the metadata of a new one.
+    pub(super) async fn open(folder: Folder, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
+        if let Some(table) = Table::open_if_exists(folder.clone()).await? {
+            return Ok(table);
+        }
+        let metadata = new(folder.url().to_owned());
+        match folder.commit(1, &metadata).await {
+            Ok(()) => Ok(Table { folder, version: 1, metadata, manifests: Vec::new() }),
+            Err(TableError::Conflict) => Table::open_if_exists(folder).await?.ok_or(TableError::Conflict),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens the table in a folder; returns `None` if there is none.
+    pub(super) async fn open_if_exists(folder: Folder) -> Result<Option<Table>> {
+        let Some((version, metadata)) = folder.newest().await? else { return Ok(None) };
+        let manifests = match metadata.snapshot() {
+            Some(snapshot) => read_list(&folder.get(&snapshot.manifest_list).await?)?,
+            None => Vec::new(),
+        };
+        Ok(Some(Table { folder, version, metadata, manifests }))
+    }
+
+    /// Returns its current version and metadata.
+    pub(super) fn read(self) -> (u64, TableMetadata) {
+        (self.version, self.metadata)
+    }
+
+    /// Returns its folder.
+    pub(super) fn folder(&self) -> &Folder {
+        &self.folder
+    }
+
+    /// Returns the number of the next commit.
+    pub(super) fn next_version(&self) -> u64 {
+        self.version + 1
+    }
+
+    /// Returns the manifests that still list files. Those with files that the last snapshot has removed are only for it.
+    pub(super) fn manifests(&self) -> Vec<Manifest> {
+        self.manifests.iter().filter(|manifest| manifest.files[0] + manifest.files[1] > 0).cloned().collect()
+    }
+
+    /// Commits a change.
+    ///
+    /// # Errors
+    /// [`TableError::Conflict`] if another broker has committed. After any other error the table must be opened again,
+    /// because the change may be committed.
+    pub(super) async fn commit(&mut self, change: Change, now: Timestamp) -> Result<()> {
+        let mut next = self.next_metadata(now);
+        let mut offsets = next.offsets();
+        offsets.extend(change.offsets);
+        next.set_offsets(&offsets);
+        let mut epochs = next.epochs();
+        epochs.extend(change.epochs);
+        next.set_epochs(&epochs);
+        next.set_schema(change.columns.schema, change.columns.ids);
+        change.columns.fields.store(&mut next.properties);
+        let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
+        let mut manifests = self.manifests.clone();
+        if !change.files.is_empty() {
+            let id = rand::random_range(1..i64::MAX);
+            let name = commit_name(self.next_version());
+            let added = totals(change.files.iter());
+            let entry = |file| Entry { status: Status::Added, snapshot: Some(id), sequence: None, file };
+            let entries: Vec<_> = change.files.into_iter().map(entry).collect();
+            manifests = self.manifests();
+            manifests.push(self.write_files(&format!("{name}-files"), &entries, &next, id).await?);
+            let new = NewSnapshot { id, manifest_list: String::new(), operation: "append", added, removed: [0; 3] };
+            self.write_list(&name, &manifests, &mut next, new).await?;
+        }
+        self.finish(next, manifests, uploaded).await
+    }
+
+    /// Commits other files with the same rows: `closed` and `kept` stay, `added` is there instead of `removed`.
+    ///
+    /// # Errors
+    /// The errors of [`Table::commit`].
+    pub(super) async fn replace(
+        &mut self,
+        closed: Vec<Manifest>,
+        mut kept: Vec<Entry>,
+        added: Vec<DataFile>,
+        removed: Vec<Entry>,
+        name: &str,
+        now: Timestamp,
+    ) -> Result<()> {
+        let mut next = self.next_metadata(now);
+        let id = rand::random_range(1..i64::MAX);
+        let uploaded = added.iter().map(|file| file.path.clone()).collect();
+        let changes = (totals(added.iter()), totals(removed.iter().map(|entry| &entry.file)));
+        kept.extend(added.into_iter().map(|file| Entry {
+            status: Status::Added,
+            snapshot: Some(id),
+            sequence: None,
+            file,
+        }));
+        let mut manifests = closed;
+        manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
+        if !removed.is_empty() {
+            let gone = |entry| Entry { status: Status::Deleted, snapshot: Some(id), ..entry };
+            let removed: Vec<_> = removed.into_iter().map(gone).collect();
+            manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
+        }
+        let (added, removed) = changes;
+        let new = NewSnapshot { id, manifest_list: String::new(), operation: "replace", added, removed };
+        self.write_list(name, &manifests, &mut next, new).await?;
+        self.finish(next, manifests, uploaded).await
+    }
+
+    /// Commits the table as it is.
+    ///
+    /// # Errors
+    /// The errors of [`Table::commit`].
+    pub(super) async fn renew(&mut self, now: Timestamp) -> Result<()> {
+        self.finish(self.next_metadata(now), self.manifests.clone(), Vec::new()).await
+    }
+
+    fn next_metadata(&self, now: Timestamp) -> TableMetadata {
+        let mut next = self.metadata.clone();
+        next.begin_version(&self.folder.url_of(&metadata_name(self.version)), now);
+        next
+    }
+
+    /// Writes a manifest, and returns its row in the list of manifests.
+    async fn write_files(
+        &self,
+        name: &str,
+        entries: &[Entry],
+        next: &TableMetadata,
+        snapshot: i64,
+    ) -> Result<Manifest> {
+        let (bytes, manifest) = write_manifest(entries, &next.schema(), &next.spec(), rand::random());
+        let name = format!("metadata/{name}.avro");
+        self.folder.put(&name, bytes).await?;
+        let sequence = next.last_sequence_number + 1;
+        let min_sequence = entries.iter().map(|entry| entry.sequence.unwrap_or(sequence)).min().unwrap_or(sequence);
+        Ok(Manifest { path: self.folder.url_of(&name), sequence, min_sequence, snapshot, ..manifest })
+    }
+
+    /// Writes the list of manifests of a new snapshot, and adds the snapshot.
+    async fn write_list(
+        &self,
+        name: &str,
+        manifests: &[Manifest],
+        next: &mut TableMetadata,
+        new: NewSnapshot,
+    ) -> Result<()> {
+        let sequence = next.last_sequence_number + 1;
+        let list = write_list(manifests, new.id, next.current_snapshot_id, sequence, rand::random());
+        let name = format!("metadata/{name}-list.avro");
+        self.folder.put(&name, list).await?;
+        next.add_snapshot(&NewSnapshot { manifest_list: self.folder.url_of(&name), ..new });
+        Ok(())
+    }
+
+    /// Makes `next` the table's metadata. If another broker has committed, the data files in `uploaded` are deleted.
+    async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
+        let version = self.next_version();
+        let expired = match next.snapshots.len() > SNAPSHOTS + MORE {
+            true => next.expire_snapshots(SNAPSHOTS),
+            false => Vec::new(),
+        };
+        if let Err(error) = self.folder.commit(version, &next).await {
+            if let TableError::Conflict = &error {
+                self.folder.delete(uploaded).await;
+            }
+            return Err(error);
+        }
+        (self.version, self.metadata, self.manifests) = (version, next, manifests);
+        if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
+            self.folder.delete(vec![metadata_name(old)]).await;
+        }
+        if let (false, Some(oldest)) = (expired.is_empty(), self.metadata.snapshots.first().cloned())
+            && let Err(error) = self.delete_expired(&expired, &oldest).await
+        {
+            tracing::warn!(table = self.folder.url(), %error, "could not delete the files of old snapshots");
+        }
+        Ok(())
+    }
+}
