@@ -65,7 +65,7 @@ struct Uuids<'a>(&'a FixedSizeBinaryArray);
 
 impl Encoder for Uuids<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let digits = self.0.value(row).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let digits = hex::encode(self.0.value(row));
         let parts = [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]];
         out.extend_from_slice(format!("\"{}\"", parts.join("-")).as_bytes());
     }

@@ -19,9 +19,9 @@ use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
-use super::datetime;
 use super::output::Output;
 use super::record_format::{Format, Message};
+use strandline_common::datetime;
 
 /// The largest number of records per poll: enough that they are written in large pieces.
 const MOST: usize = 20_000;

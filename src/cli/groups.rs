@@ -20,10 +20,10 @@ use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
-use super::datetime;
 use super::output::{Output, counted};
 use super::table::Table;
 use super::topics::each;
+use strandline_common::datetime;
 
 /// How long counting the records after the committed offsets may take.
 const COUNTING: Duration = Duration::from_secs(5);

@@ -10,7 +10,6 @@ mod cluster;
 mod connect;
 mod console;
 mod consume;
-mod datetime;
 mod doctor;
 mod dump_log;
 mod escape;

@@ -12,10 +12,11 @@ use strandline_snapshot::{Manifest, Workspace, check_references, is_archive, unp
 use strandline_store::Store;
 use strandline_tiered::Files;
 
+use super::Failure;
 use super::connect;
 use super::output::counted;
 use super::restore_topics::store_options;
-use super::{Failure, datetime};
+use strandline_common::datetime;
 
 #[derive(Debug, Args)]
 #[command(

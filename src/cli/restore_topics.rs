@@ -18,10 +18,10 @@ use strandline_tiered::topics::{StoredTopic, StoredTopics};
 
 use super::Failure;
 use super::connect::pair;
-use super::datetime;
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
+use strandline_common::datetime;
 
 /// An object store on the command line.
 #[derive(Debug, Args)]

@@ -16,10 +16,11 @@ use arrow_json::writer::LineDelimited;
 use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use serde_json::{Map, Value};
 
+use super::Failure;
 use super::output::Output;
 use super::scan::Format;
 use super::table::Table;
-use super::{Failure, datetime};
+use strandline_common::datetime;
 
 /// The largest number of characters in a table's cell.
 const CELL: usize = 60;

@@ -25,11 +25,12 @@ use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
 
+use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
-use super::{Failure, datetime};
+use strandline_common::datetime;
 
 /// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
 const TABLE_ROWS: u64 = 100;

@@ -15,9 +15,9 @@ use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect};
-use super::datetime;
 use super::output::Output;
 use super::table::Table;
+use strandline_common::datetime;
 
 #[derive(Debug, Args)]
 #[command(

@@ -18,9 +18,9 @@ use strandline_config::Scope;
 
 use super::Failure;
 use super::connect::{self, Connect, pair};
-use super::datetime;
 use super::output::{Output, counted};
 use super::table::Table;
+use strandline_common::datetime;
 
 /// Kafka's code for a config that is set for the topic itself.
 const SET_FOR_TOPIC: i8 = 1;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strandline_common::datetime::parse_duration_millis;
 use strandline_common::ids::Timestamp;
 use strandline_config::client::{self, consumer, producer};
 use strandline_config::listener::SecurityProtocol;
@@ -307,12 +308,12 @@ impl ConsumerConfig {
             "earliest" => OffsetReset::Earliest,
             "none" => OffsetReset::None,
             other => {
-                let duration = other.strip_prefix("by_duration:").and_then(parse_iso_duration).ok_or_else(|| {
+                let millis = other.strip_prefix("by_duration:").and_then(parse_duration_millis).ok_or_else(|| {
                     ClientError::invalid(format!(
                         "auto.offset.reset is {other:?}: it must be latest, earliest, none, or by_duration:PnDTnHnMn.nS"
                     ))
                 })?;
-                OffsetReset::ByDuration(duration)
+                OffsetReset::ByDuration(Duration::from_millis(millis.unsigned_abs()))
             }
         };
         let interval = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
@@ -356,26 +357,6 @@ fn short(name: &str) -> String {
     }
 }
 
-/// Parses the part of ISO 8601 that Java's Duration reads: PnDTnHnMn.nS, without negative values.
-fn parse_iso_duration(text: &str) -> Option<Duration> {
-    let text = text.to_ascii_uppercase();
-    let (days, time) = text.strip_prefix('P')?.split_once('T').unwrap_or((text.strip_prefix('P')?, ""));
-    let mut seconds = 0.0;
-    for (part, units) in [(days, &[('D', 86_400.0)][..]), (time, &[('H', 3_600.0), ('M', 60.0), ('S', 1.0)])] {
-        let mut rest = part;
-        let mut units = units.iter();
-        while !rest.is_empty() {
-            let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-            let number: f64 = rest[..end].parse().ok()?;
-            let unit = rest[end..].chars().next()?;
-            let (_, factor) = units.find(|(known, _)| *known == unit)?;
-            seconds += number * factor;
-            rest = &rest[end + 1..];
-        }
-    }
-    if text.len() < 3 { None } else { Duration::try_from_secs_f64(seconds).ok() }
-}
-
 impl OffsetReset {
     /// Returns the timestamp for a ListOffsets request; `None` if there is nothing to look up.
     pub fn timestamp(self, now: Timestamp) -> Option<Timestamp> {
@@ -398,15 +379,6 @@ mod tests {
         assert_eq!(parse_server(" PLAINTEXT://[::1]:9092"), Some(("::1".to_owned(), 9092)));
         for wrong in ["a", "a:", ":1", "a:0", "a:99999"] {
             assert_eq!(parse_server(wrong), None, "{wrong}");
-        }
-    }
-
-    #[test]
-    fn durations_are_read_as_java_reads_them() {
-        assert_eq!(parse_iso_duration("P1DT2H3M4.5S"), Some(Duration::from_millis(93_784_500)));
-        assert_eq!(parse_iso_duration("PT30S"), Some(Duration::from_secs(30)));
-        for wrong in ["", "P", "PT", "30S", "PT30", "PT1S1M", "P-1D"] {
-            assert_eq!(parse_iso_duration(wrong), None, "{wrong}");
         }
     }
 

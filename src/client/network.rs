@@ -356,18 +356,6 @@ impl Network {
         self.connection(node).await?.call(request).await
     }
 
-    /// Sends a request to the controller, or to any broker if it is not known: brokers forward such requests.
-    ///
-    /// # Errors
-    /// The errors of [`Network::call`].
-    pub async fn call_controller<R: Request>(&self, request: &R) -> Result<R::Response> {
-        let controller = self.view.read().controller;
-        match controller {
-            Some(node) => self.call(node, request).await,
-            None => self.call_any(request).await,
-        }
-    }
-
     /// Requests metadata and returns the new view. `create` lets the broker create missing topics.
     ///
     /// # Errors

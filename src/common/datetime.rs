@@ -1,8 +1,8 @@
-//! Timestamps in text form and in Kafka's: `2013-01-01T05:15:00.000Z` and milliseconds since 1970.
+//! Timestamps in text form and in Kafka's: `2013-01-01T05:15:00.000Z` and milliseconds since 1970. Durations in ISO 8601.
+
+use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Timelike};
 
 use crate::ids::Timestamp;
-
-const DAY_MS: i64 = 86_400_000;
 
 const NANOS_OF_A_SECOND: i128 = 1_000_000_000;
 
@@ -20,11 +20,10 @@ pub fn parse(text: &str) -> Option<Timestamp> {
 pub fn parse_nanos(text: &str) -> Option<i128> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     let mut parts = date.splitn(3, '-');
-    let year: i64 = digits(parts.next()?, 4)?;
-    let month = digits(parts.next()?, 2).filter(|month| (1..=12).contains(month))?;
-    let day = digits(parts.next()?, 2).filter(|day| (1..=days_in(year, month)).contains(day))?;
+    let mut next = |len| digits(parts.next()?, len);
+    let day = NaiveDate::from_ymd_opt(next(4)? as i32, next(2)? as u32, next(2)? as u32)?;
     let (seconds, nanos) = if time.is_empty() { (0, 0) } else { parse_time(time)? };
-    let seconds = days_since_1970(year, month, day) * (DAY_MS / 1000) + seconds;
+    let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     Some(i128::from(seconds) * NANOS_OF_A_SECOND + i128::from(nanos))
 }
 
@@ -58,42 +57,60 @@ fn parse_time(text: &str) -> Option<(i64, i64)> {
     Some(((hour * 60 + minute - offset) * 60 + second, nanos))
 }
 
-/// Formats a timestamp in UTC with milliseconds.
+/// Formats a timestamp in UTC with milliseconds. A record may have any timestamp: one that is more than 260,000 years
+/// away is shown as its number.
 pub fn show(millis: Timestamp) -> String {
-    let (day, rest) = (millis.div_euclid(DAY_MS), millis.rem_euclid(DAY_MS));
-    // Years begin in March here, so that the leap day is the last day: see days_since_1970.
-    let shifted = day + 719_468;
-    let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let month_day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second, milli) = (rest / 3_600_000, rest / 60_000 % 60, rest / 1_000 % 60, rest % 1_000);
-    format!("{year:04}-{month:02}-{month_day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
+    let Some(at) = DateTime::from_timestamp_millis(millis) else { return millis.to_string() };
+    let (year, month, day, milli) = (at.year(), at.month(), at.day(), at.timestamp_subsec_millis());
+    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{milli:03}Z", at.hour(), at.minute(), at.second())
+}
+
+/// Parses a duration in ISO 8601 as nanoseconds: `PT1.5S`, `-P1DT2H`, `p2w`. `None` for years and months, which have no
+/// fixed length, and for fractions of a nanosecond.
+pub fn parse_duration_nanos(text: &str) -> Option<i128> {
+    let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
+    let rest = rest.strip_prefix(['P', 'p'])?;
+    let (days, time) = rest.split_once(['T', 't']).map_or((rest, None), |(days, time)| (days, Some(time)));
+    if rest.is_empty() || time == Some("") {
+        return None;
+    }
+    let mut total = 0;
+    for (mut rest, units) in
+        [(days, &[('W', 604_800), ('D', 86_400)][..]), (time.unwrap_or(""), &[('H', 3600), ('M', 60), ('S', 1)])]
+    {
+        for (letter, seconds) in units {
+            if let Some((number, after)) = rest.split_once([*letter, letter.to_ascii_lowercase()]) {
+                total += billionths(number)? * seconds;
+                rest = after;
+            }
+        }
+        if !rest.is_empty() {
+            return None;
+        }
+    }
+    Some(sign * total)
+}
+
+/// Parses a duration in a config as milliseconds; `None` if it is negative, or no duration. Like Java, it accepts
+/// `PT1.S`.
+pub fn parse_duration_millis(text: &str) -> Option<i64> {
+    let nanos = parse_duration_nanos(&text.to_ascii_uppercase().replace(".S", "S").replace("T.", "T0."))?;
+    i64::try_from(nanos / 1_000_000).ok().filter(|_| !text.starts_with('-'))
+}
+
+/// Parses a decimal number, times a billion.
+fn billionths(text: &str) -> Option<i128> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_number(whole) || !is_number(fraction) || fraction.trim_end_matches('0').len() > 9 {
+        return None;
+    }
+    let nanos: i128 = format!("{:0<9}", fraction.trim_end_matches('0')).parse().ok()?;
+    whole.parse::<i64>().ok().map(|whole| i128::from(whole) * NANOS_OF_A_SECOND + nanos)
 }
 
 fn digits(text: &str, len: usize) -> Option<i64> {
     (text.len() == len && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
-}
-
-fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Returns the days since 1970-01-01 in the Gregorian calendar, by eras of 400 years that begin in March.
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let year = year - i64::from(month <= 2);
-    let (era, year_of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let march_month = (month + 9) % 12;
-    let day_of_year = (153 * march_month + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
 #[cfg(test)]
@@ -145,6 +162,30 @@ mod tests {
         ] {
             assert_eq!(parse(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn durations_of_configs_are_parsed() {
+        for (text, millis) in [
+            ("PT24H", 86_400_000),
+            ("P7D", 604_800_000),
+            ("P1DT1H1M1.5S", 90_061_500),
+            ("pt0s", 0),
+            ("PT90M", 5_400_000),
+            ("PT1.5H", 5_400_000),
+            ("PT1.S", 1000),
+        ] {
+            assert_eq!(parse_duration_millis(text), Some(millis), "{text}");
+        }
+        for text in ["", "P", "PT", "24H", "PT-1H", "-PT1H", "PT1H2", "P1H", "PT1S1M", "PTH", "P1DT", "PT9e9S", "P1Y"] {
+            assert_eq!(parse_duration_millis(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_timestamp_is_shown() {
+        assert_eq!(show(-1), "1969-12-31T23:59:59.999Z");
+        assert_eq!(parse(&show(Timestamp::MAX)), Some(Timestamp::MAX));
     }
 
     proptest! {

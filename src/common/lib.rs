@@ -12,6 +12,7 @@ pub mod datetime;
 pub mod ids;
 pub mod log_levels;
 pub mod metrics;
+pub mod numbers;
 pub mod principal;
 pub mod quota;
 pub mod runs;

@@ -133,7 +133,7 @@ pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
     let might_be = |near: &str| dotted.len().abs_diff(near.len()) <= near.len() / 3 || !dotted.is_ascii();
     all(scope)
         .filter(|def| might_be(def.name))
-        .map(|def| (edits(&dotted, def.name), def.name))
+        .map(|def| (strsim::levenshtein(&dotted, def.name), def.name))
         .min()
         .filter(|(edits, near)| *edits <= near.len() / 3)
         .map(|(_, near)| near)
@@ -142,7 +142,7 @@ pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
 /// Returns the known key that was most likely meant: at most two characters differ.
 pub fn misspelt(scope: Scope, name: &str) -> Option<&'static str> {
     let near = nearest(scope, name)?;
-    (edits(&name.to_ascii_lowercase().replace(['_', '-'], "."), near) <= 2).then_some(near)
+    (strsim::levenshtein(&name.to_ascii_lowercase().replace(['_', '-'], "."), near) <= 2).then_some(near)
 }
 
 /// Returns whether a broker key is neither Kafka's nor a misspelled key of Kafka's. It may belong to a plug-in, another
@@ -181,22 +181,6 @@ const INTERNAL: &[&str] = &[
     "unstable.api.versions.enable",
     "unstable.feature.versions.enable",
 ];
-
-/// Returns how many characters must be inserted, deleted or replaced to turn one text into the other.
-pub fn edits(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (above, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = above + 1;
-        for (index, b) in right.iter().enumerate() {
-            let changed = diagonal + usize::from(a != *b);
-            diagonal = row[index + 1];
-            row[index + 1] = changed.min(row[index] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
-}
 
 #[cfg(test)]
 mod tests;

@@ -179,7 +179,7 @@ pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
     }
     let reset = values.get(AUTO_OFFSET_RESET);
     if let Some(text) = reset.strip_prefix("by_duration:")
-        && iso_millis(text).is_none()
+        && strandline_common::datetime::parse_duration_millis(text).is_none()
     {
         return Some(format!(
             "share.auto.offset.reset is {reset}: the duration must be like PT24H or P7D, and not negative"
@@ -191,35 +191,6 @@ pub(super) fn rules(values: &Values, broker: &Values) -> Option<String> {
     })
 }
 
-/// Returns the milliseconds of a duration in the format of ISO 8601 that Java reads, such as `P2DT3H4M5.5S`; `None` if the
-/// text is no duration or a negative one.
-pub fn iso_millis(text: &str) -> Option<i64> {
-    let (days, time) = match text.strip_prefix(['P', 'p'])?.split_once(['T', 't']) {
-        Some((_, "")) => return None,
-        Some((days, time)) => (days, time),
-        None => (text.get(1..)?, ""),
-    };
-    if days.is_empty() && time.is_empty() {
-        return None;
-    }
-    let mut millis = 0.0;
-    for (mut part, units) in
-        [(days, &[('D', 86_400_000.0)][..]), (time, &[('H', 3_600_000.0), ('M', 60_000.0), ('S', 1_000.0)])]
-    {
-        for (unit, factor) in units {
-            let Some((number, rest)) = part.split_once([*unit, unit.to_ascii_lowercase()]) else { continue };
-            let is_number = number.chars().all(|digit| digit.is_ascii_digit() || (*unit == 'S' && digit == '.'));
-            millis += number.parse::<f64>().ok().filter(|_| is_number)? * factor;
-            part = rest;
-        }
-        if !part.is_empty() {
-            return None;
-        }
-    }
-    // The largest number of milliseconds that both types hold exactly.
-    (millis <= 9_007_199_254_740_991.0).then_some(millis as i64)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -227,24 +198,6 @@ mod tests {
     use super::*;
     use crate::Owner;
     use crate::key::Scope;
-
-    #[test]
-    fn durations_are_read_as_java_reads_them() {
-        for (text, millis) in [
-            ("PT24H", 86_400_000),
-            ("P7D", 604_800_000),
-            ("P1DT1H1M1.5S", 90_061_500),
-            ("pt0s", 0),
-            ("PT90M", 5_400_000),
-        ] {
-            assert_eq!(iso_millis(text), Some(millis), "{text}");
-        }
-        for text in
-            ["", "P", "PT", "24H", "PT-1H", "-PT1H", "PT1H2", "P1H", "PT1S1M", "PTH", "P1DT", "PT1.5H", "PT9e9S"]
-        {
-            assert_eq!(iso_millis(text), None, "{text}");
-        }
-    }
 
     #[test]
     fn a_group_stays_within_the_limits_of_the_broker() {

@@ -13,6 +13,7 @@ use strandline::client::metadata::TopicView;
 use strandline::client::offsets::{EARLIEST, LATEST};
 use strandline::client::{ClientError, Result};
 use strandline::common::ids::{Offset, TopicPartition};
+use strandline::common::numbers::{bytes, grouped};
 use strandline::protocol::ErrorCode;
 
 use super::client::{Reduced, reduced};
@@ -166,34 +167,6 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         (local, None) => format!("{} local, and more in an object store that does not respond", bytes(local)),
     };
     Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
-}
-
-/// Formats a number with commas as thousands separators.
-pub(super) fn grouped(number: i64) -> String {
-    let digits = number.abs().to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    if number < 0 { format!("-{text}") } else { text }
-}
-
-/// Formats a size with a decimal unit.
-pub(super) fn bytes(size: i64) -> String {
-    let (mut value, mut unit) = (size as f64 / 1000.0, "kB");
-    if size < 1000 {
-        return format!("{size} bytes");
-    }
-    for larger in ["MB", "GB", "TB"] {
-        if value < 999.95 {
-            break;
-        }
-        (value, unit) = (value / 1000.0, larger);
-    }
-    format!("{value:.1} {unit}")
 }
 
 scannable!(Topic);
@@ -476,21 +449,5 @@ impl Topic {
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         let source = slf.get().parts()?.0;
         slf.py().import("strandline._html")?.call_method1("topic", (slf, admin::Admin::new(source)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_grouped_by_thousands() {
-        assert_eq!([0, 999, 1000, 336_776, -1_234_567].map(grouped), ["0", "999", "1,000", "336,776", "-1,234,567"]);
-    }
-
-    #[test]
-    fn sizes_are_printed_with_their_unit() {
-        let shown = [0, 999, 1000, 61_234_567, 999_960, 5_000_000_000_000_000].map(bytes);
-        assert_eq!(shown, ["0 bytes", "999 bytes", "1.0 kB", "61.2 MB", "1.0 MB", "5000.0 TB"]);
     }
 }

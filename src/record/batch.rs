@@ -123,12 +123,6 @@ impl<'a> Batch<'a> {
         self.bytes.len()
     }
 
-    /// Returns the length field: [`Batch::size_in_bytes`] without [`LOG_OVERHEAD`].
-    #[inline]
-    pub fn batch_length(&self) -> i32 {
-        i32::from_be_bytes(field(self.header, LENGTH_AT))
-    }
-
     /// Returns the offset of the first record when the batch was built. Compaction may have removed that record.
     #[inline]
     pub fn base_offset(&self) -> Offset {

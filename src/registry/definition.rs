@@ -159,16 +159,13 @@ impl Definition {
 
 /// Returns a hash as a UUID.
 pub fn guid(hash: &[u8; 16]) -> String {
-    let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(hash);
     format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
 /// Reads the bytes of a UUID.
 pub fn guid_bytes(text: &str) -> Option<[u8; 16]> {
-    let hex: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
-    let digits = hex.iter().map(|byte| char::from(*byte).to_digit(16)).collect::<Option<Vec<_>>>()?;
-    let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
-    bytes.try_into().ok().filter(|_| digits.len() == 32)
+    hex::decode(text.replace('-', "")).ok()?.try_into().ok()
 }
 
 /// A schema that was understood.

@@ -7,9 +7,10 @@
 //! | PKCS#8 with PBES1 | `openssl pkcs8` before 1.1 | MD5 or SHA-1, repeated |
 //! | PKCS#8 as in PKCS#12 | `openssl pkcs8 -v1 PBE-SHA1-3DES` | SHA-1, repeated over blocks |
 //!
+//! The crate `pkcs5` decrypts PBES2. It lacks the other forms.
+//!
 //! ```text
 //! PKCS#8:  SEQUENCE { algorithm, OCTET STRING }                  algorithm: SEQUENCE { name, parameters }
-//! PBES2:   SEQUENCE { algorithm: PBKDF2 or scrypt, algorithm: the cipher with its initialization vector }
 //! PBES1:   SEQUENCE { salt: OCTET STRING, rounds: INTEGER }      also for PKCS#12
 //! ```
 
@@ -18,8 +19,9 @@ use std::num::NonZeroU32;
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
 use md5::{Digest, Md5};
+use pkcs5::der::{Decode, ErrorKind};
+use pkcs5::pbes2;
 use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
-use ring::pbkdf2;
 
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, dotted, number, value};
 
@@ -59,9 +61,13 @@ impl Cipher {
             Cipher::Aes192 => decrypt::<aes::Aes192>(key, iv, data),
             Cipher::Aes256 => decrypt::<aes::Aes256>(key, iv, data),
         };
-        // With a wrong key the padding is right once in 256 times, and the content is not.
-        content.filter(|content| value(content, SEQUENCE).is_some_and(|(_, rest)| rest.is_empty()))
+        content.filter(|content| is_key(content))
     }
+}
+
+/// Returns whether decrypted bytes have the form of a key. With a wrong password the padding is right once in 256 times.
+fn is_key(content: &[u8]) -> bool {
+    value(content, SEQUENCE).is_some_and(|(_, rest)| rest.is_empty())
 }
 
 fn decrypt<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) -> Option<Vec<u8>> {
@@ -72,6 +78,10 @@ fn decrypt<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) 
 
 fn wrong() -> String {
     "ssl.key.password is wrong for its key".to_owned()
+}
+
+fn too_many_rounds() -> String {
+    "its encrypted key needs too many rounds of key derivation".to_owned()
 }
 
 fn damaged() -> String {
@@ -93,8 +103,7 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
         "AES-256-CBC" => Cipher::Aes256,
         _ => return Err(format!("its key is encrypted with {name}, which is not supported: {CONVERT}")),
     };
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let iv: Vec<u8> = iv.as_bytes().chunks(2).map(byte).collect::<Option<_>>().ok_or_else(damaged)?;
+    let iv = hex::decode(iv).map_err(|_| damaged())?;
     let salt = iv.get(..8).ok_or_else(damaged)?;
     let mut key = Vec::new();
     let mut last = Vec::new();
@@ -141,85 +150,46 @@ fn algorithm(der: &[u8]) -> Option<(Algorithm<'_>, &[u8])> {
     Some(((dotted(name), parameters), rest))
 }
 
-/// Returns the salt and the number of rounds at the start of parameters, and the bytes after them.
-fn salted(parameters: &[u8]) -> Result<(&[u8], NonZeroU32, &[u8]), String> {
+/// Returns the salt and the number of rounds at the start of parameters.
+fn salted(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
     let read = || {
         let (salt, rest) = value(parameters, OCTET_STRING)?;
-        let (rounds, rest) = value(rest, INTEGER)?;
-        Some((salt, number(rounds)?, rest))
+        Some((salt, number(value(rest, INTEGER)?.0)?))
     };
-    let (salt, rounds, rest) = read().ok_or_else(damaged)?;
+    let (salt, rounds) = read().ok_or_else(damaged)?;
     let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MOST_ROUNDS);
     let rounds = rounds.and_then(NonZeroU32::new);
-    Ok((salt, rounds.ok_or("its encrypted key needs too many rounds of key derivation")?, rest))
+    Ok((salt, rounds.ok_or_else(too_many_rounds)?))
 }
 
 fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let read = || {
-        let (content, _) = value(parameters, SEQUENCE)?;
-        let (derivation, rest) = algorithm(content)?;
-        let ((cipher, iv), _) = algorithm(rest)?;
-        Some((derivation, cipher, value(iv, OCTET_STRING)?.0))
-    };
-    let ((derivation, parameters), cipher, iv) = read().ok_or_else(damaged)?;
-    let cipher = match cipher.as_str() {
-        "1.3.14.3.2.7" => Cipher::Des,
-        "1.2.840.113549.3.7" => Cipher::TripleDes,
-        "2.16.840.1.101.3.4.1.2" => Cipher::Aes128,
-        "2.16.840.1.101.3.4.1.22" => Cipher::Aes192,
-        "2.16.840.1.101.3.4.1.42" => Cipher::Aes256,
-        other => {
-            return Err(format!("its key is encrypted with the cipher {other}, which is not supported: {CONVERT}"));
+    let parameters = pbes2::Parameters::from_der(parameters).map_err(|error| match error.kind() {
+        ErrorKind::OidUnknown { oid } => {
+            format!("its key needs the algorithm {oid}, which is not supported: {CONVERT}")
         }
-    };
-    let mut key = vec![0; cipher.key_length()];
-    let (parameters, _) = value(parameters, SEQUENCE).ok_or_else(damaged)?;
-    match derivation.as_str() {
-        "1.2.840.113549.1.5.12" => by_pbkdf2(parameters, password, &mut key)?,
-        "1.3.6.1.4.1.11591.4.11" => by_scrypt(parameters, password, &mut key)?,
-        other => return Err(format!("its key needs the derivation {other}, which is not supported: {CONVERT}")),
+        _ => damaged(),
+    })?;
+    if parameters.kdf.pbkdf2().is_some_and(|kdf| u64::from(kdf.iteration_count) > MOST_ROUNDS) {
+        return Err(too_many_rounds());
     }
-    cipher.decrypt(&key, iv, data).ok_or_else(wrong)
-}
-
-fn by_pbkdf2(parameters: &[u8], password: &str, key: &mut [u8]) -> Result<(), String> {
-    let (salt, rounds, rest) = salted(parameters)?;
-    // The length of the key may come first. It follows from the cipher.
-    let rest = value(rest, INTEGER).map_or(rest, |(_, rest)| rest);
-    let hash = algorithm(rest).map(|((name, _), _)| name);
-    let hash = match hash.as_deref() {
-        None | Some("1.2.840.113549.2.7") => pbkdf2::PBKDF2_HMAC_SHA1,
-        Some("1.2.840.113549.2.9") => pbkdf2::PBKDF2_HMAC_SHA256,
-        Some("1.2.840.113549.2.10") => pbkdf2::PBKDF2_HMAC_SHA384,
-        Some("1.2.840.113549.2.11") => pbkdf2::PBKDF2_HMAC_SHA512,
-        Some(other) => return Err(format!("its key needs the hash {other}, which is not supported: {CONVERT}")),
-    };
-    pbkdf2::derive(hash, rounds, salt, password.as_bytes(), key);
-    Ok(())
-}
-
-fn by_scrypt(parameters: &[u8], password: &str, key: &mut [u8]) -> Result<(), String> {
-    let read = || {
-        let (salt, rest) = value(parameters, OCTET_STRING)?;
-        let (cost, rest) = value(rest, INTEGER)?;
-        let (block, rest) = value(rest, INTEGER)?;
-        Some((salt, number(cost)?, number(block)?, number(value(rest, INTEGER)?.0)?))
-    };
-    let (salt, cost, block, lanes) = read().ok_or_else(damaged)?;
-    let memory = cost.saturating_mul(block).saturating_mul(128);
-    if memory > MOST_MEMORY || lanes > 16 {
-        return Err(format!("its encrypted key needs {memory} bytes of memory for scrypt: at most 1 GiB is used"));
+    if let Some(kdf) = parameters.kdf.scrypt() {
+        let memory = kdf.cost_parameter.saturating_mul(kdf.block_size.into()).saturating_mul(128);
+        if memory > MOST_MEMORY || kdf.parallelization > 16 {
+            return Err(format!("its encrypted key needs {memory} bytes of memory for scrypt: at most 1 GiB is used"));
+        }
+        if !kdf.cost_parameter.is_power_of_two() {
+            return Err(damaged());
+        }
     }
-    if !cost.is_power_of_two() {
-        return Err(damaged());
+    match parameters.decrypt(password, data) {
+        Ok(content) if is_key(&content) => Ok(content),
+        Err(pkcs5::Error::AlgorithmParametersInvalid { .. }) => Err(damaged()),
+        _ => Err(wrong()),
     }
-    // Both are small now.
-    let parameters = scrypt::Params::new(cost.ilog2() as u8, block as u32, lanes as u32).map_err(|_| damaged())?;
-    scrypt::scrypt(password.as_bytes(), salt, &parameters, key).map_err(|_| damaged())
 }
 
 fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds, _) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let (salt, rounds) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let mut key = [password.as_bytes(), salt].concat();
     for _ in 0..rounds.get() {
         key = hash(&key);
@@ -228,7 +198,7 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds, _) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let (salt, rounds) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let cipher = Cipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong)
@@ -305,12 +275,18 @@ mod tests {
     }
 
     proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config::with_cases(32))]
         #[test]
-        fn a_damaged_key_is_refused(index in 1..15usize, at in 0..200usize, byte in 0..=255u8) {
+        fn a_damaged_key_is_refused(index in 1..15usize, cut in 1..100usize, at in 0..200usize, flip in 1..=255u8) {
             let mut block = pem::blocks(KEYS).unwrap().swap_remove(index);
-            let at = at % block.bytes.len();
-            block.bytes[at] = byte;
-            let _ = decrypted(&block, "hush");
+            let whole = block.bytes.clone();
+            block.bytes.truncate(whole.len() - cut);
+            proptest::prop_assert!(decrypted(&block, "hush").is_err(), "a part of a key was accepted");
+            // CBC has no checksum, so a changed byte of the encrypted key may yield another key, but never the same one.
+            block.bytes.clone_from(&whole);
+            let intact = decrypted(&block, "hush");
+            block.bytes[whole.len() - 1 - at % 100] ^= flip;
+            proptest::prop_assert_ne!(decrypted(&block, "hush"), intact);
         }
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! It is HTTP/1.1 with one request a connection, by hyper over the caller's transport. The caller follows redirects.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
@@ -11,6 +9,7 @@ use hyper::client::conn::http1;
 use hyper::header::PROXY_AUTHORIZATION;
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strandline_common::transport::{BoxStream, SharedTransport, Stream};
 
 use super::tls::TlsClient;
@@ -231,16 +230,8 @@ fn explained(error: &dyn std::error::Error) -> String {
 
 /// Encodes a text for a form.
 pub fn form_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'*' => encoded.push(char::from(byte)),
-            b' ' => encoded.push('+'),
-            // Writing to a String cannot fail.
-            _ => drop(write!(encoded, "%{byte:02X}")),
-        }
-    }
-    encoded
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b' ');
+    utf8_percent_encode(text, ENCODED).to_string().replace(' ', "+")
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ use super::token::claims;
 pub struct Key {
     /// Its id.
     pub id: Option<String>,
+    /// The only algorithm that it may be used with (`alg`), if the key set names one.
+    algorithm: Option<String>,
     material: Material,
 }
 
@@ -26,7 +28,7 @@ enum Material {
     Ec(Vec<u8>),
 }
 
-/// Reads a key set. Keys of other kinds are left out.
+/// Reads a key set. Keys of other kinds, and keys that are not for signatures, are left out.
 ///
 /// # Errors
 /// It is no key set, or has no key that can be used.
@@ -34,18 +36,24 @@ pub fn keys(json: &[u8]) -> Result<Vec<Key>, String> {
     let set: Value = serde_json::from_slice(json).map_err(|_| "it is not JSON")?;
     let all = set.get("keys").and_then(Value::as_array).ok_or("it has no list of keys")?;
     let keys: Vec<Key> = all.iter().filter_map(key).collect();
-    if keys.is_empty() { Err("it has no RSA or EC key".to_owned()) } else { Ok(keys) }
+    if keys.is_empty() { Err("it has no RSA or EC key for signatures".to_owned()) } else { Ok(keys) }
 }
 
 fn key(json: &Value) -> Option<Key> {
     let text = |name: &str| json.get(name).and_then(Value::as_str);
     let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
+    let operations = json.get("key_ops").and_then(Value::as_array);
+    if text("use").is_some_and(|purpose| purpose != "sig")
+        || operations.is_some_and(|all| !all.contains(&"verify".into()))
+    {
+        return None;
+    }
     let material = match text("kty")? {
         "RSA" => Material::Rsa { n: bytes("n")?, e: bytes("e")? },
         "EC" => Material::Ec([vec![4], bytes("x")?, bytes("y")?].concat()),
         _ => return None,
     };
-    Some(Key { id: text("kid").map(str::to_owned), material })
+    Some(Key { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material })
 }
 
 /// What a token must have.
@@ -88,6 +96,9 @@ pub fn check(token: &str, keys: &[Key], expected: &Expected, now: Timestamp) -> 
     let header = signed.split('.').next().and_then(|header| URL_SAFE_NO_PAD.decode(header).ok());
     let header: Value =
         header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or("its header is invalid")?;
+    if let Some(critical) = header.get("crit") {
+        return Err(Refused::Other(format!("its header requires the extensions {critical}, and none is supported")));
+    }
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or("none");
     let id = header.get("kid").and_then(Value::as_str);
     let fits = |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
@@ -102,6 +113,9 @@ pub fn check(token: &str, keys: &[Key], expected: &Expected, now: Timestamp) -> 
 }
 
 fn is_signed(key: &Key, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+    if key.algorithm.as_ref().is_some_and(|only| only != algorithm) {
+        return false;
+    }
     match &key.material {
         Material::Rsa { n, e } => {
             let parameters: &'static RsaParameters = match algorithm {
@@ -136,7 +150,7 @@ pub fn check_claims(token: &str, expected: &Expected, now: Timestamp) -> Result<
     let now = now / 1000;
     let expires = seconds("exp").ok_or("it has no exp")?;
     let issued = seconds("iat").ok_or("it has no iat")?;
-    if now >= expires + expected.skew {
+    if now >= expires.saturating_add(expected.skew) {
         return Err("it has expired".into());
     }
     if issued > now + expected.skew || seconds("nbf").is_some_and(|begins| begins > now + expected.skew) {
@@ -155,7 +169,7 @@ pub fn check_claims(token: &str, expected: &Expected, now: Timestamp) -> Result<
     }
     let user = text(&expected.subject_claim).filter(|user| !user.trim().is_empty());
     let user = user.ok_or_else(|| Refused::Other(format!("it has no {}", expected.subject_claim)))?;
-    Ok((user.to_owned(), expires * 1000))
+    Ok((user.to_owned(), expires.saturating_mul(1000)))
 }
 
 #[cfg(test)]
@@ -174,18 +188,24 @@ mod tests {
 
     /// Returns a key set and a function that signs tokens with these claims.
     fn issuer() -> (Vec<Key>, impl Fn(Value) -> String) {
+        let (set, sign) = signer();
+        (keys(set.to_string().as_bytes()).unwrap(), move |claims| sign(json!({"alg": "ES256", "kid": "k"}), claims))
+    }
+
+    /// Returns a key set as JSON, and a function that signs a header and claims.
+    fn signer() -> (Value, impl Fn(Value, Value) -> String) {
         let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap();
         let point = pair.public_key().as_ref();
         let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
         let set = json!({"keys": [{"kty": "oct"}, {"kty": "EC", "crv": "P-256", "kid": "k", "x": x, "y": y}]});
-        let sign = move |claims: Value| {
-            let signed = format!("{}.{}", part(&json!({"alg": "ES256", "kid": "k"})), part(&claims));
+        let sign = move |header: Value, claims: Value| {
+            let signed = format!("{}.{}", part(&header), part(&claims));
             let signature = pair.sign(&random, signed.as_bytes()).unwrap();
             format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
         };
-        (keys(set.to_string().as_bytes()).unwrap(), sign)
+        (set, sign)
     }
 
     #[test]
@@ -221,6 +241,32 @@ mod tests {
         let unknown =
             good.replacen(&part(&json!({"alg": "ES256", "kid": "k"})), &part(&json!({"alg": "ES256", "kid": "n"})), 1);
         assert_eq!(check(&unknown, &keys, &expected, NOW), Err(Refused::UnknownKey("n".to_owned())));
+    }
+
+    #[test]
+    fn the_restrictions_of_keys_and_headers_hold() {
+        let (set, sign) = signer();
+        let expected = Expected { subject_claim: "sub".to_owned(), skew: 30, ..Expected::default() };
+        let claims = json!({"sub": "app", "iat": 0, "exp": 1e300});
+        let checked = |(name, value): (&str, Value), header: Value| {
+            let mut set = set.clone();
+            set["keys"][1][name] = value;
+            let keys = keys(set.to_string().as_bytes())?;
+            check(&sign(header, claims.clone()), &keys, &expected, NOW).map_err(|refused| refused.to_string())
+        };
+        let header = json!({"alg": "ES256"});
+        for allowed in [("use", json!("sig")), ("alg", json!("ES256")), ("key_ops", json!(["verify"]))] {
+            assert_eq!(checked(allowed, header.clone()), Ok(("app".to_owned(), Timestamp::MAX)));
+        }
+        for (field, header, problem) in [
+            (("use", json!("enc")), &header, "for signatures"),
+            (("key_ops", json!(["encrypt"])), &header, "for signatures"),
+            (("alg", json!("ES384")), &header, "signature is wrong"),
+            (("use", json!("sig")), &json!({"alg": "ES256", "crit": ["b64"]}), "requires the extensions"),
+        ] {
+            let error = checked(field, header.clone()).unwrap_err();
+            assert!(error.contains(problem), "{error}");
+        }
     }
 
     proptest::proptest! {

@@ -27,6 +27,7 @@
 
 pub mod authorization;
 pub mod client;
+mod constraints;
 pub mod delegation;
 pub mod der;
 pub mod encrypted_key;

@@ -48,9 +48,7 @@ pub fn subject(der: &CertificateDer<'_>) -> Option<String> {
                     let value = attribute.attr_value();
                     let mut header = vec![u8::try_from(value.header.tag().0).unwrap_or(0)];
                     header.push(u8::try_from(value.data.len()).unwrap_or(0));
-                    for byte in header.iter().chain(value.data) {
-                        let _ = write!(text, "{byte:02x}");
-                    }
+                    text.push_str(&hex::encode([&header[..], value.data].concat()));
                 }
             }
         }

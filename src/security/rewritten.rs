@@ -23,17 +23,14 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
 use tokio_rustls::rustls;
+use webpki::{EndEntityCert, KeyUsage};
 
 use super::der::{INTEGER, OBJECT_ID, SEQUENCE, dotted, value, whole, wrap};
 
 const VERSION: u8 = 0xA0;
 const EXTENSIONS: u8 = 0xA3;
-/// The extension that says whether a certificate may sign others,
+/// The extension that says whether a certificate may sign others.
 const BASIC_CONSTRAINTS: &str = "2.5.29.19";
-/// and the one with its uses.
-const EXTENDED_KEY_USAGE: &str = "2.5.29.37";
-/// The uses of clients: their own, and any.
-const FOR_CLIENTS: [&str; 2] = ["1.3.6.1.5.5.7.3.2", "2.5.29.37.0"];
 
 /// Who presented a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,34 +53,24 @@ pub struct Rewritten {
 
 impl Rewritten {
     /// Rewrites a certificate; `None` if it has neither of the forms above.
-    ///
-    /// # Errors
-    /// The certificate is not for its owner.
-    pub fn of(certificate: &CertificateDer<'_>, owner: Owner) -> Result<Option<Rewritten>, Error> {
-        let Some(parts) = Parts::of(certificate) else { return Ok(None) };
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<Rewritten> {
+        let parts = Parts::of(certificate)?;
         let mut extensions = parts.extensions.clone();
         extensions.retain(|(name, _)| name != BASIC_CONSTRAINTS);
         if parts.version == 3 && extensions.len() == parts.extensions.len() {
-            return Ok(None);
+            return None;
         }
-        if owner == Owner::Client
-            && let Some(index) = extensions.iter().position(|(name, _)| name == EXTENDED_KEY_USAGE)
-        {
-            // rustls offers this check for servers only.
-            if !is_for_clients(extensions.remove(index).1) {
-                return Err(CertificateError::InvalidPurpose.into());
-            }
-        }
-        Ok(Some(parts.rewritten(&extensions)))
+        Some(parts.rewritten(&extensions))
     }
 
-    /// Checks that a trusted authority signed the certificate, directly or through `intermediates`, and that all of them
-    /// are valid now.
+    /// Checks that a trusted CA signed the certificate, directly or through `intermediates`, and that all of them are valid
+    /// now and may be used for `owner`.
     ///
     /// # Errors
     /// The errors of rustls.
     pub fn verify(
         &self,
+        owner: Owner,
         roots: &RootCertStore,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
@@ -96,7 +83,20 @@ impl Rewritten {
         let algorithms: Vec<OverOriginal<'_>> = algorithms.all.iter().map(over_original).collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|one| one as _).collect();
         let parsed = ParsedCertificate::try_from(&self.certificate)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms)
+        if owner == Owner::Server {
+            return verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms);
+        }
+        // rustls offers this check for servers only.
+        let parsed = EndEntityCert::try_from(&self.certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let usage = KeyUsage::client_auth();
+        match parsed.verify_for_usage(&algorithms, &roots.roots, intermediates, now, usage, None, None) {
+            Ok(_) => Ok(()),
+            Err(webpki::Error::RequiredEkuNotFoundContext(_)) => Err(CertificateError::InvalidPurpose.into()),
+            Err(webpki::Error::CertExpired { .. }) => Err(CertificateError::Expired.into()),
+            Err(webpki::Error::CertNotValidYet { .. }) => Err(CertificateError::NotValidYet.into()),
+            Err(webpki::Error::UnknownIssuer) => Err(CertificateError::UnknownIssuer.into()),
+            Err(_) => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     /// Checks that the certificate is for this host, by its alternative names.
@@ -196,31 +196,6 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Returns whether an extension with the uses of a key allows clients.
-fn is_for_clients(extension: &[u8]) -> bool {
-    let uses = || {
-        let (content, _) = value(extension, SEQUENCE)?;
-        let (_, mut rest) = whole(content)?;
-        // Whether the extension is critical may come before its value.
-        while let Some((field, after)) = whole(rest) {
-            if after.is_empty() {
-                let (list, _) = value(field, super::der::OCTET_STRING)?;
-                return Some(value(list, SEQUENCE)?.0);
-            }
-            rest = after;
-        }
-        None
-    };
-    let mut uses = uses().unwrap_or_default();
-    while let Some((name, rest)) = value(uses, OBJECT_ID) {
-        if FOR_CLIENTS.contains(&dotted(name).as_str()) {
-            return true;
-        }
-        uses = rest;
-    }
-    false
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -229,8 +204,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let _ = Rewritten::of(&bytes.into(), Owner::Client);
+        fn random_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+            prop_assert!(Rewritten::of(&bytes.into()).is_none());
         }
     }
 }

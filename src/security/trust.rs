@@ -21,10 +21,10 @@ use tokio_rustls::rustls::{
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use super::SetupError;
 use super::identity::bits;
 use super::rewritten::{Owner, Rewritten, in_version_3};
 use super::tls::roots;
+use super::{SetupError, constraints};
 
 /// The algorithms of signatures that are not accepted, by their numbers.
 const WEAK_SIGNATURES: [(&str, &str); 3] =
@@ -67,6 +67,20 @@ impl Trust {
         Ok(Trust { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
     }
 
+    /// Returns whether a certificate without alternative names has this host as its common name, and the CAs above it may
+    /// sign for the host. rustls holds only alternative names against their constraints.
+    fn has_common_name(
+        &self,
+        der: &CertificateDer<'_>,
+        presented: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+    ) -> bool {
+        let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+        certificate.subject_alternative_name().is_ok_and(|names| names.is_none())
+            && is_for(&certificate, name)
+            && constraints::allow(&certificate, presented.iter().chain(&self.trusted), name)
+    }
+
     /// Checks a certificate that is trusted itself.
     fn check_pinned(&self, der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
         let certificate = current(der, now)?;
@@ -90,22 +104,22 @@ impl ServerCertVerifier for Trust {
         let intermediates = &issuers(intermediates);
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
-            Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
-                match Rewritten::of(end_entity, Owner::Server)? {
-                    Some(rewritten) => rewritten
-                        .verify(roots, intermediates, now, &self.provider.signature_verification_algorithms)
-                        .and_then(|()| rewritten.verify_name(server_name))
-                        .map(|()| ServerCertVerified::assertion()),
-                    None => Err(CertificateError::Other(cause).into()),
-                }
-            }
+            Err(Error::InvalidCertificate(CertificateError::Other(cause))) => match Rewritten::of(end_entity) {
+                Some(rewritten) => rewritten
+                    .verify(Owner::Server, roots, intermediates, now, &self.provider.signature_verification_algorithms)
+                    .and_then(|()| rewritten.verify_name(server_name))
+                    .map(|()| ServerCertVerified::assertion()),
+                None => Err(CertificateError::Other(cause).into()),
+            },
             verified => verified,
         };
         match verified {
             // The name is compared last: everything else is right.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_name || has_common_name(end_entity, server_name) => Ok(ServerCertVerified::assertion()),
+            )) if !self.checks_name || self.has_common_name(end_entity, intermediates, server_name) => {
+                Ok(ServerCertVerified::assertion())
+            }
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
             {
@@ -262,9 +276,9 @@ impl ClientCertVerifier for ClientTrust {
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
-                match Rewritten::of(end_entity, Owner::Client)? {
+                match Rewritten::of(end_entity) {
                     Some(rewritten) => rewritten
-                        .verify(&self.roots, intermediates, now, algorithms)
+                        .verify(Owner::Client, &self.roots, intermediates, now, algorithms)
                         .map(|()| ClientCertVerified::assertion()),
                     None => Err(CertificateError::Other(cause).into()),
                 }
@@ -306,12 +320,6 @@ impl ClientCertVerifier for ClientTrust {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.authorities.supported_verify_schemes()
     }
-}
-
-fn has_common_name(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
-    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
-        certificate.subject_alternative_name().is_ok_and(|names| names.is_none()) && is_for(&certificate, name)
-    })
 }
 
 /// Returns whether a certificate is for this host: by its alternative names, or by its common name if it has none.
@@ -379,6 +387,58 @@ mod tests {
         }
         let signed = verify(0, 3, "other", NOW).unwrap_err();
         assert!(signed.contains("an authority that is not trusted"), "version 1 may not sign others: {signed}");
+    }
+
+    /// Returns a root CA, a CA below it, and a certificate of that one with only a common name.
+    fn chain(name: &str, change: impl Fn(&mut [rcgen::CertificateParams; 3])) -> [CertificateDer<'static>; 3] {
+        let mut all = ["root", "intermediate", name].map(|name| {
+            let mut params = rcgen::CertificateParams::default();
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params
+        });
+        change(&mut all);
+        let keys = [(); 3].map(|()| rcgen::KeyPair::generate().unwrap());
+        [(0, 0), (1, 0), (2, 1)].map(|(own, signer)| {
+            let issuer = rcgen::Issuer::from_params(&all[signer], &keys[signer]);
+            all[own].signed_by(&keys[own], &issuer).unwrap().der().clone()
+        })
+    }
+
+    #[test]
+    fn a_common_name_is_held_against_name_constraints() {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        let domain = |name: &str| rcgen::GeneralSubtree::DnsName(name.to_owned());
+        let network = rcgen::GeneralSubtree::IpAddress(rcgen::CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
+        let constraints = rcgen::NameConstraints {
+            permitted_subtrees: vec![domain("a.test"), network],
+            excluded_subtrees: vec![domain("secret.a.test")],
+        };
+        let hosts = ["a.test", "b.a.test", "10.1.2.3", "b.test", "ba.test", "x.secret.a.test", "11.1.2.3"];
+        for ca in [0, 1] {
+            let accepted = hosts.map(|host| {
+                let [root, intermediate, leaf] = chain(host, |all| {
+                    all[ca].name_constraints = Some(constraints.clone());
+                    all[2].is_ca = rcgen::IsCa::NoCa;
+                });
+                let trust = Trust::new(provider(), Some(vec![root]), true).unwrap();
+                trust.verify_server_cert(&leaf, &[intermediate], &host.try_into().unwrap(), &[], now).is_ok()
+            });
+            assert_eq!(accepted, [true, true, true, false, false, false, false], "constraints in CA {ca}");
+        }
+    }
+
+    #[test]
+    fn the_whole_chain_of_a_client_must_be_for_clients() {
+        use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        for (restricted, usage) in [(1, ClientAuth), (1, ServerAuth), (2, ClientAuth), (2, ServerAuth)] {
+            let [root, intermediate, leaf] =
+                chain("app", |all| all[restricted].extended_key_usages = vec![usage.clone()]);
+            let verified =
+                ClientTrust::new(provider(), vec![root], true).unwrap().verify_client_cert(&leaf, &[intermediate], now);
+            assert_eq!(verified.is_ok(), usage == ClientAuth, "{usage:?} in certificate {restricted}");
+        }
     }
 
     #[test]

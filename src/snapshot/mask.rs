@@ -205,7 +205,7 @@ impl From<BatchError> for Problem {
 
 fn pseudonym(secret: &hmac::Key, text: &[u8]) -> String {
     let tag = hmac::sign(secret, text);
-    tag.as_ref().iter().take(SHOWN).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&tag.as_ref()[..SHOWN])
 }
 
 #[cfg(test)]

@@ -169,9 +169,4 @@ impl Tail {
     pub fn offset_before(&self, timestamp: Timestamp) -> Offset {
         TimeIndex::new(self.start, &self.times).floor(timestamp)
     }
-
-    /// Returns the leader epoch at an offset before the segment's end; -1 if it is unknown.
-    pub fn epoch_at(&self, offset: Offset) -> LeaderEpoch {
-        LeaderEpochs::of(&self.epochs).epoch_for(offset).unwrap_or(-1)
-    }
 }

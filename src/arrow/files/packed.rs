@@ -2,10 +2,11 @@
 //! read. Other packed files, and formats that are clearly no text, are recognized by their first bytes and named.
 
 use std::fs::File;
-use std::io::{self, BufReader, Error, ErrorKind, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Error, ErrorKind, Read, Seek};
 
-use flate2::Crc;
-use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
+use flate2::bufread::MultiGzDecoder;
+use zip::ZipArchive;
+use zip::result::ZipError;
 
 /// The number of bytes at the beginning of a file that tell its format.
 const BEGINNING: usize = 512;
@@ -19,22 +20,13 @@ pub struct Source {
     inner_name: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 enum Packing {
     None,
     Gzip,
     Zstd,
-    Zip(Entry),
-}
-
-/// A file in a zip archive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Entry {
-    /// The position of its packed bytes, and their number if it is known.
-    start: u64,
-    len: Option<u64>,
-    method: u16,
-    crc: u32,
+    /// The archive, and the index of its only file.
+    Zip(ZipArchive<File>, usize),
 }
 
 /// Formats that are no text: their first bytes, and what to do.
@@ -84,8 +76,9 @@ impl Source {
             }
             [0x28, 0xB5, 0x2F, 0xFD, ..] => (Packing::Zstd, None),
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
-                let (entry, name) = only_entry(&mut file)?;
-                (Packing::Zip(entry), Some(name))
+                let mut archive = ZipArchive::new(file.try_clone().map_err(plain)?).map_err(unreadable)?;
+                let (index, name) = only_entry(&mut archive)?;
+                (Packing::Zip(archive, index), Some(name))
             }
             _ => (Packing::None, None),
         };
@@ -99,7 +92,7 @@ impl Source {
 
     /// Returns whether the file is packed.
     pub fn is_packed(&self) -> bool {
-        self.packing != Packing::None
+        !matches!(self.packing, Packing::None)
     }
 
     /// Checks that the unpacked file is not in a format that is no text.
@@ -118,20 +111,11 @@ impl Source {
     pub fn read(&mut self) -> io::Result<Box<dyn Read + '_>> {
         self.file.rewind()?;
         let file = &mut self.file;
-        let reader: Box<dyn Read + '_> = match self.packing {
+        let reader: Box<dyn Read + '_> = match &mut self.packing {
             Packing::None => return Ok(Box::new(file)),
             Packing::Gzip => Box::new(MultiGzDecoder::new(BufReader::new(file))),
             Packing::Zstd => Box::new(zstd::Decoder::new(file)?),
-            Packing::Zip(Entry { start, len, method, crc }) => {
-                file.seek(SeekFrom::Start(start))?;
-                let packed = BufReader::new(file.take(len.unwrap_or(u64::MAX)));
-                let unpacked: Box<dyn Read + '_> = match method {
-                    0 => Box::new(packed),
-                    93 => Box::new(zstd::Decoder::with_buffer(packed)?),
-                    _ => Box::new(DeflateDecoder::new(packed)),
-                };
-                Box::new(Checked { unpacked, crc: Crc::new(), expected: crc })
-            }
+            Packing::Zip(archive, index) => Box::new(archive.by_index(*index)?),
         };
         Ok(Box::new(Unpacked(reader)))
     }
@@ -141,7 +125,7 @@ impl Source {
     /// # Errors
     /// The errors of the file, and of a temporary one.
     pub fn into_file(mut self) -> io::Result<File> {
-        if self.packing == Packing::None {
+        if !self.is_packed() {
             self.file.rewind()?;
             return Ok(self.file);
         }
@@ -175,73 +159,34 @@ impl Read for Unpacked<'_> {
     }
 }
 
-/// A file of a zip archive, whose checksum is compared at its end.
-struct Checked<'a> {
-    unpacked: Box<dyn Read + 'a>,
-    crc: Crc,
-    expected: u32,
-}
-
-impl Read for Checked<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.unpacked.read(buffer)?;
-        self.crc.update(&buffer[..read]);
-        if read == 0 && !buffer.is_empty() && self.crc.sum() != self.expected {
-            return Err(Error::new(ErrorKind::InvalidData, "its checksum is wrong"));
-        }
-        Ok(read)
-    }
-}
-
-/// Returns the only file of a zip archive, and its name.
-fn only_entry(file: &mut File) -> Result<(Entry, String), String> {
-    const DAMAGED: &str = "it is a damaged or incomplete zip archive";
-    let failed = |error: io::Error| format!("{DAMAGED}: {error}");
-    // The list of its files is at the end, before a comment of up to 64 KiB.
-    let end = file.seek(SeekFrom::End(0)).map_err(failed)?;
-    file.seek(SeekFrom::Start(end.saturating_sub((64 << 10) + 22))).map_err(failed)?;
-    let mut last = Vec::new();
-    file.read_to_end(&mut last).map_err(failed)?;
-    let at = last.windows(4).rposition(|window| window == b"PK\x05\x06").ok_or(DAMAGED)?;
-    let list = number(&last, at + 16, 4).ok_or(DAMAGED)?;
-    if list == u64::from(u32::MAX) {
-        return Err("it is a zip archive of more than 4 GiB: unpack it first".to_owned());
-    }
-    file.seek(SeekFrom::Start(list)).map_err(failed)?;
-    let mut list = Vec::new();
-    file.take(number(&last, at + 12, 4).ok_or(DAMAGED)?).read_to_end(&mut list).map_err(failed)?;
-    let (mut files, mut at) = (Vec::new(), 0);
-    while at < list.len() {
-        let field = |offset: usize, len: usize| number(&list, at + offset, len).ok_or(DAMAGED);
-        let name = list.get(at + 46..at + 46 + field(28, 2)? as usize).ok_or(DAMAGED)?;
-        let name = String::from_utf8_lossy(name).into_owned();
+/// Returns the index and the name of the only file of a zip archive.
+fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String> {
+    let mut files = Vec::new();
+    for (index, name) in archive.file_names().enumerate() {
+        let name = name.map_err(unreadable)?;
         // Folders, and what macOS adds.
         if !name.ends_with('/') && !name.starts_with("__MACOSX/") && !name.ends_with(".DS_Store") {
-            files.push((name, at));
+            files.push((index, name.into_owned()));
         }
-        at += 46 + (field(28, 2)? + field(30, 2)? + field(32, 2)?) as usize;
     }
-    let [(name, at)] = &files[..] else { return Err(several(files.iter().map(|(name, _)| name.as_str()).collect())) };
-    let field = |offset: usize, len: usize| number(&list, at + offset, len).ok_or(DAMAGED);
-    if field(8, 2)? & 1 != 0 {
-        return Err("it is a zip archive with a password: unpack it first".to_owned());
-    }
-    let (method, crc, header) = (field(10, 2)? as u16, field(16, 4)? as u32, field(42, 4)?);
-    if ![0, 8, 93].contains(&method) {
-        return Err(format!("it is a zip archive with compression method {method}: unpack it first"));
-    }
-    let mut local = [0; 30];
-    file.seek(SeekFrom::Start(header)).map_err(failed)?;
-    file.read_exact(&mut local).map_err(failed)?;
-    let names = number(&local, 26, 2).unwrap_or(0) + number(&local, 28, 2).unwrap_or(0);
-    let len = Some(field(20, 4)?).filter(|len| *len != u64::from(u32::MAX));
-    Ok((Entry { start: header + 30 + names, len, method, crc }, name.clone()))
+    let [(index, name)] = &files[..] else {
+        return Err(several(files.iter().map(|(_, name)| name.as_str()).collect()));
+    };
+    archive.by_index(*index).map_err(unreadable)?;
+    Ok((*index, name.clone()))
 }
 
-/// Returns the little-endian number of `len` bytes at `at`.
-fn number(bytes: &[u8], at: usize, len: usize) -> Option<u64> {
-    let bytes = bytes.get(at..at.checked_add(len)?)?;
-    Some(bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+/// Returns the sentence about a zip archive that cannot be read.
+fn unreadable(error: ZipError) -> String {
+    match error {
+        ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => {
+            "it is a zip archive with a password: unpack it first".to_owned()
+        }
+        ZipError::CompressionMethodNotSupported(method) => {
+            format!("it is a zip archive with compression method {method}: unpack it first")
+        }
+        error => format!("it is a damaged or incomplete zip archive: {error}"),
+    }
 }
 
 /// Returns the sentence about an archive with no file or several.
@@ -262,6 +207,8 @@ fn several(names: Vec<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
+
+    use flate2::Crc;
 
     use super::*;
 
@@ -359,7 +306,7 @@ mod tests {
             (b"\xFD7zXZ\0\0", "it is packed with xz"),
             (&gzip(&tar), "it is a tar archive"),
             (&cut[..cut.len() - 9], "could not unpack it, because it is damaged or incomplete"),
-            (&damaged, "could not unpack it, because it is damaged or incomplete: its checksum"),
+            (&damaged, "could not unpack it, because it is damaged or incomplete: Invalid checksum"),
             (
                 &zip(&[("a.csv", 0, 0, b""), ("b.csv", 0, 0, b"")]),
                 "it is a zip archive with 2 files (a.csv, b.csv, ...)",

@@ -130,14 +130,9 @@ impl Bytes {
     fn read(&self, text: &str) -> Option<Vec<u8>> {
         let uuid = text.len() == 36 && [8, 13, 18, 23].iter().all(|dash| text.as_bytes()[*dash] == b'-');
         let digits = if uuid { text.replace('-', "") } else { text.to_owned() };
-        if digits.len() % 2 != 0 || (uuid && digits.len() != 32) {
-            return None;
-        }
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let sound = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let bytes: Vec<u8> = digits.as_bytes().chunks(2).map_while(byte).collect();
+        let bytes = hex::decode(digits).ok().filter(|bytes| !uuid || bytes.len() == 16)?;
         let fits = !matches!(self.data_type, DataType::FixedSizeBinary(width) if bytes.len() != width as usize);
-        (sound && fits).then_some(bytes)
+        fits.then_some(bytes)
     }
 }
 

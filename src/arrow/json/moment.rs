@@ -61,37 +61,7 @@ pub(super) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
 
 /// Parses a duration in ISO 8601: `PT1.5S`, `-P1DT2H`. Years and months have no fixed length, so they are not accepted.
 pub(super) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
-    let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-    let rest = rest.strip_prefix('P')?;
-    let (days, time) = rest.split_once('T').map_or((rest, None), |(days, time)| (days, Some(time)));
-    let mut total = 0i128;
-    let mut parts = 0;
-    for (mut rest, units) in
-        [(days, &[('W', 604_800), ('D', 86_400)][..]), (time.unwrap_or(""), &[('H', 3600), ('M', 60), ('S', 1)])]
-    {
-        for (letter, seconds) in units {
-            if let Some((number, behind)) = rest.split_once(*letter) {
-                total = total.checked_add(decimal(number)?.checked_mul(*seconds)?)?;
-                (rest, parts) = (behind, parts + 1);
-            }
-        }
-        if !rest.is_empty() {
-            return None;
-        }
-    }
-    let total = if negative { -total } else { total };
-    if parts == 0 || time == Some("") { None } else { exactly(total, nanos(unit)) }
-}
-
-/// Parses a decimal number, times a billion.
-fn decimal(text: &str) -> Option<i128> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits(whole) || !digits(fraction) || fraction.trim_end_matches('0').len() > 9 {
-        return None;
-    }
-    let nanos: i128 = format!("{:0<9}", fraction.trim_end_matches('0')).parse().ok()?;
-    whole.parse::<i64>().ok().map(|whole| i128::from(whole) * NANOS + nanos)
+    exactly(datetime::parse_duration_nanos(text)?, nanos(unit))
 }
 
 #[cfg(test)]

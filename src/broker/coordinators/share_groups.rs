@@ -100,7 +100,10 @@ impl ShareGroupCalls {
             "earliest" => EARLIEST,
             "latest" => LATEST,
             duration => {
-                let age = duration.strip_prefix("by_duration:").and_then(share::iso_millis).unwrap_or(0);
+                let age = duration
+                    .strip_prefix("by_duration:")
+                    .and_then(strandline_common::datetime::parse_duration_millis)
+                    .unwrap_or(0);
                 self.partitions.node.clock.now().saturating_sub(age).max(0)
             }
         };

@@ -1,7 +1,6 @@
 //! Judges topics: whether they exist, have leaders and in-sync replicas, may be read, and have records.
 
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_config::edits;
 use strandline_protocol::ErrorCode;
 
 use super::facts::{Facts, TopicFacts};
@@ -162,7 +161,7 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
     let (name, most) = (plain(name), (name.len() / 3).clamp(1, 4));
     // The length is compared first, because a cluster may have many thousand topics.
     let near = known.filter(|known| known.len().abs_diff(name.len()) <= most);
-    let near = near.map(|known| (edits(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= most);
+    let near = near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= most);
     near.min().map(|(_, known)| known.to_owned())
 }
 

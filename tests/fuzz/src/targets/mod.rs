@@ -4,11 +4,13 @@ mod broker;
 mod config;
 mod file;
 mod json;
+mod packed;
 mod partition;
 mod record;
 mod request;
 mod response;
 mod schema;
+mod security;
 mod table;
 
 /// Checks one input.
@@ -17,15 +19,19 @@ pub type Target = fn(&[u8]);
 /// Every target with its name, which is also the name of its folder in `corpus`.
 pub const ALL: &[(&str, Target)] = &[
     ("broker", broker::run),
+    ("certificate", security::certificate),
     ("config", config::run),
     ("file", file::run),
     ("json", json::run),
+    ("key", security::key),
+    ("packed", packed::run),
     ("partition", partition::run),
     ("record", record::run),
     ("request", request::run),
     ("response", response::run),
     ("schema", schema::parse),
     ("table", table::run),
+    ("token", security::token),
     ("value", schema::decode),
 ];
 

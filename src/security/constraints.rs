@@ -1,0 +1,59 @@
+//! The name constraints of CAs (RFC 5280, section 4.2.1.10), applied to a host that is only in a common name.
+
+use std::net::IpAddr;
+
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use x509_parser::extensions::GeneralSubtree;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+/// Returns whether every CA above a certificate may sign for this host. Of several CAs with one name, all must.
+pub(crate) fn allow<'a>(
+    certificate: &X509Certificate<'_>,
+    known: impl Iterator<Item = &'a CertificateDer<'a>>,
+    host: &ServerName<'_>,
+) -> bool {
+    let mut others: Vec<_> = known.filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
+    let mut issuers = vec![certificate.issuer().as_raw().to_vec()];
+    while let Some(issuer) = issuers.pop() {
+        for ca in others.extract_if(.., |other| other.subject().as_raw() == issuer) {
+            if !may_sign(&ca, host) {
+                return false;
+            }
+            issuers.push(ca.issuer().as_raw().to_vec());
+        }
+    }
+    true
+}
+
+fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
+    let constraints = match ca.name_constraints() {
+        Ok(Some(constraints)) => constraints.value,
+        other => return other.is_ok(),
+    };
+    let matches = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<bool> {
+        subtrees.iter().flatten().filter_map(|subtree| contains(&subtree.base, host)).collect()
+    };
+    let permitted = matches(&constraints.permitted_subtrees);
+    (permitted.is_empty() || permitted.contains(&true)) && !matches(&constraints.excluded_subtrees).contains(&true)
+}
+
+/// Returns whether a subtree contains the host; `None` if it is for names of another kind.
+fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
+    match (subtree, host) {
+        (GeneralName::DNSName(domain), ServerName::DnsName(host)) => {
+            let (domain, host) = (domain.to_ascii_lowercase(), host.as_ref().to_ascii_lowercase());
+            let is_whole = |before: &str| before.is_empty() || before.ends_with('.') || domain.starts_with('.');
+            Some(domain.is_empty() || host.strip_suffix(&domain).is_some_and(is_whole))
+        }
+        (GeneralName::IPAddress(range), ServerName::IpAddress(host)) => {
+            let host = match IpAddr::from(*host) {
+                IpAddr::V4(address) => address.octets().to_vec(),
+                IpAddr::V6(address) => address.octets().to_vec(),
+            };
+            let (network, mask) = range.split_at(range.len() / 2);
+            let same = host.iter().zip(network).zip(mask).all(|((host, network), mask)| (host ^ network) & mask == 0);
+            Some(network.len() == host.len() && same)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,18 @@
+//! A file that `load` gets, which may be packed with gzip, zstd or zip.
+
+use std::io::{Read, Write};
+
+use strandline::arrow::files::Source;
+
+/// Checks one input: a file that can be read yields the same bytes twice.
+pub fn run(bytes: &[u8]) {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).unwrap();
+    let Ok(mut source) = Source::new(file) else { return };
+    let _ = source.check_text();
+    let mut read = || {
+        let mut unpacked = Vec::new();
+        source.read().and_then(|reader| reader.take(1 << 20).read_to_end(&mut unpacked)).ok().map(|_| unpacked)
+    };
+    assert_eq!(read(), read());
+}
