@@ -168,9 +168,9 @@ def connect(
         `basic.auth.user.info`, `bearer.auth.token`, `ssl.ca.location`, ... Without `ssl` keys of its own, it has those of
         the Kafka client. By default the `schema.registry.url` in `config`.
     store : str, path-like or dict, optional
-        The object store of the brokers (`object.store.url`), from which scans read old records of tiered topics
+        The object store of the brokers (`object.store.url`), from which scans read remote records of tiered topics
         themselves: `"s3://BUCKET/FOLDER"`; or a dict with the `url` and options such as `aws_endpoint`. Those in the
-        environment apply too. By default, old records come through the brokers.
+        environment apply too. By default, remote records come through the brokers.
     config : dict or path-like, optional
         The settings of the client by Kafka's names, or the path of a properties file with them. Settings for other
         programs have no effect, and a warning names them.
@@ -195,7 +195,7 @@ def connect(
     """
 
 def open_log(data_dir: str | PathLike[str], cluster_id: str | None = None, **options: str) -> DataDir:
-    """Open the data dir of a stopped broker, or an object store with old segments, to read topics as tables without a
+    """Open the data dir of a stopped broker, or an object store with remote segments, to read topics as tables without a
     broker.
 
     The data dir may be from this package or from Apache Kafka, closed cleanly or killed. After a kill the log is read
@@ -686,7 +686,7 @@ class Cluster(_Connected):
     def snapshot(self, path: str | PathLike[str], *, topics: list[str] | None = None) -> None:
         """Write a snapshot of this cluster, as of one moment during this call.
 
-        It has what `fork` copies: records, groups, transactions, users, rights and configs. Read it with `open_log`, and
+        It has what `fork` copies: records, groups, transactions, users, permissions and configs. Read it with `open_log`, and
         start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile. Records that are only
         in the object store are downloaded, so the snapshot does not depend on the store.
 
@@ -715,7 +715,7 @@ class Cluster(_Connected):
     def fork(self, data_dir: str | PathLike[str] | None = None, *, topics: list[str] | None = None) -> Cluster:
         """Start an independent copy of this cluster, with everything that it has at this moment.
 
-        The copy has all records, groups with their offsets, transactions, users, rights and configs. It can be changed
+        The copy has all records, groups with their offsets, transactions, users, permissions and configs. It can be changed
         without an effect on this cluster, and the reverse. It shares the files of closed segments, which never change, so
         it takes milliseconds and little space for any amount of data. Clients can go on writing meanwhile; the copy is as
         of one moment through all partitions.
@@ -730,7 +730,7 @@ class Cluster(_Connected):
             copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
             what the copy has written to the object store.
         topics : list of str, optional
-            The topics to copy; by default all. Groups, users and rights are always copied.
+            The topics to copy; by default all. Groups, users and permissions are always copied.
 
         Returns
         -------
@@ -1245,7 +1245,7 @@ class Client(_Connected):
         """Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
 
         It has the records with their offsets, timestamps and headers, the configs of the topics, the offsets and configs
-        of all kinds of groups, and the access control entries, quotas and users that this client may read. No cluster
+        of all kinds of groups, and the ACLs, quotas and users that this client may read. No cluster
         returns passwords, so these users cannot log in until the new cluster sets new ones. A slice of production becomes
         the fixture of a test: `Cluster(from_snapshot=...)`.
 
@@ -2742,7 +2742,7 @@ class Topic:
 
 @final
 class DataDir:
-    """The data dir of a stopped broker, or an object store with old segments; created by `open_log`."""
+    """The data dir of a stopped broker, or an object store with remote segments; created by `open_log`."""
     @property
     def path(self) -> Path:
         """The folder, or the address of the object store."""
@@ -3056,7 +3056,7 @@ class _Admins:
             If there is no such group.
         """
     def create_acls(self, *args: Any, **kwargs: Any) -> Any:
-        """Create access control entries. An entry that exists already is not an error.
+        """Create ACLs. An entry that exists already is not an error.
 
         Parameters
         ----------
@@ -3068,7 +3068,7 @@ class _Admins:
             If the cluster has no authorizer.
         """
     def describe_acls(self, *args: Any, **kwargs: Any) -> Any:
-        """List access control entries.
+        """List ACLs.
 
         Parameters
         ----------
@@ -3086,7 +3086,7 @@ class _Admins:
             If the cluster has no authorizer.
         """
     def delete_acls(self, *args: Any, **kwargs: Any) -> Any:
-        """Delete access control entries and return them.
+        """Delete ACLs and return them.
 
         Parameters
         ----------

@@ -191,10 +191,10 @@ class Diagnosis(NamedTuple):
 
 
 class Acl(NamedTuple):
-    """An access control entry: whether a principal may carry out an operation on a resource.
+    """An ACL: whether a principal may carry out an operation on a resource.
 
     ``resource_type`` is ``TOPIC``, ``GROUP``, ``TRANSACTIONAL_ID`` or ``CLUSTER``, whose name is ``kafka-cluster``. For
-    delegation tokens it is ``USER`` or ``DELEGATION_TOKEN``. With the ``pattern_type`` ``PREFIXED``, the entry applies
+    delegation tokens it is ``USER`` or ``DELEGATION_TOKEN``. With the ``pattern_type`` ``PREFIXED``, the ACL applies
     to every resource whose name begins with ``resource_name``.
     """
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use strandline_client::fetch::{FetchBatches, FetchedBatches};
-use strandline_client::network::{Network, Wanted};
+use strandline_client::network::{Network, MetadataScope};
 use strandline_client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
@@ -91,12 +91,12 @@ impl FetchSource {
         &self,
         future: impl Future<Output = Result<T>> + Send + 'static,
     ) -> std::result::Result<T, ScanError> {
-        Ok(self.join(self.network.doors().runtime.spawn(future))?)
+        Ok(self.join(self.network.connector().runtime.spawn(future))?)
     }
 
     /// Blocks until a task has ended, or until the signal to stop.
     fn join<T>(&self, mut task: JoinHandle<Result<T>>) -> Result<T> {
-        let done = self.network.doors().runtime.block_on(self.stop.unless_begun(&mut task));
+        let done = self.network.connector().runtime.block_on(self.stop.unless_begun(&mut task));
         task.abort();
         // A task ends early only if its runtime ends.
         done.and_then(|done| done.ok()).ok_or(ClientError::Closed("client"))?
@@ -109,7 +109,7 @@ impl FetchSource {
     /// Returns the current number of partitions.
     async fn partition_count(&self) -> Result<usize> {
         let topic = [self.topic.clone()];
-        let view = retrying(&self.network, self.within, || self.network.refresh(Wanted::Topics(&topic), false)).await?;
+        let view = retrying(&self.network, self.within, || self.network.refresh(MetadataScope::Topics(&topic), false)).await?;
         match (view.topics.get(&self.topic), view.errors.get(&self.topic)) {
             (Some(topic), None) => {
                 if !topic.id.is_zero() {
@@ -198,7 +198,7 @@ impl FetchCursor {
             read_committed: self.read_committed,
             check_crcs,
         };
-        let runtime = network.doors().runtime.clone();
+        let runtime = network.connector().runtime.clone();
         runtime.spawn(async move { fetch.fetch(&network, within).await })
     }
 
@@ -243,7 +243,7 @@ impl Cursor for FetchCursor {
                     return Ok(None);
                 }
                 // A new leader does not know its followers' progress yet.
-                let now = self.source.network.doors().clock.monotonic();
+                let now = self.source.network.connector().clock.monotonic();
                 if now.saturating_sub(*self.idle_since.get_or_insert(now)) > self.source.within {
                     let what = format!("reading {} at {}", self.source.name(self.range.partition), self.range.start);
                     return Err(ClientError::timeout(what, self.source.within).into());

@@ -19,7 +19,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
-use strandline_client::network::Wanted;
+use strandline_client::network::MetadataScope;
 use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
@@ -260,7 +260,7 @@ impl Follow {
     }
 
     fn now(&self) -> Duration {
-        self.consumer.network().doors().clock.monotonic()
+        self.consumer.network().connector().clock.monotonic()
     }
 
     /// Commits, and ignores errors from a rebalance: another member may own the partitions by now, and their rows are
@@ -329,7 +329,7 @@ impl Follow {
 
     async fn refresh(&self) {
         if let Err(error) =
-            self.consumer.network().refresh(Wanted::Topics(std::slice::from_ref(&self.topic)), false).await
+            self.consumer.network().refresh(MetadataScope::Topics(std::slice::from_ref(&self.topic)), false).await
         {
             tracing::debug!(topic = %self.topic, %error, "could not refresh the metadata");
         }

@@ -55,7 +55,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 return Err(SendError::Invalid(sentence));
             }
         }
-        let clock = bulk.producer().network().doors().clock.clone();
+        let clock = bulk.producer().network().connector().clock.clone();
         Ok(TableSender { plan, batches, bulk, clock, batch: None, slice: None, sent: 0, ended: false })
     }
 

@@ -330,7 +330,7 @@ impl ActiveController {
     async fn is_gone(&self, id: NodeId) -> bool {
         let Some((host, port)) = self.others.address_of(id) else { return false };
         tokio::select! {
-            gone = probe::is_gone(self.others.doors(), &host, port) => gone,
+            gone = probe::is_gone(self.others.connector(), &host, port) => gone,
             () = self.node.shutdown.begun() => false,
         }
     }

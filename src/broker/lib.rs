@@ -9,7 +9,7 @@
 //! | [`Node`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
 //! | `Partitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
-//! | `OldSegments` | copies old segments to the object store, and reads them there | `tiered/` |
+//! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
 //! | `FetchSessions`, `FollowerSessions` | answer the fetch requests of consumers and followers | `fetching/` |
 //! | `Groups`, `Transactions`, `ShareStates` | run the state machines over internal topics | `coordinators/` |
 //! | `SharePartitions` | deliver records to the members of share groups | `shares/` |
@@ -228,7 +228,7 @@ impl Broker {
     /// # Errors
     /// A sentence with the config key.
     pub fn check_certificates(&self) -> Result<(), SetupError> {
-        nodes::check(&self.other_brokers.doors().security)
+        nodes::check(&self.other_brokers.connector().security)
     }
 
     /// Returns the principal of an HTTP request by its `Authorization`; `None` if the login is refused.

@@ -261,10 +261,10 @@ impl Publisher {
         let indexes = 0..i32::try_from(partitions).unwrap_or(i32::MAX);
         let specs = indexes.map(|index| self.partitions.spec_of_removed(name, id, index)).collect();
         let (replicas, topic) = (self.partitions.replicas.clone(), name.to_owned());
-        let old_segments = self.partitions.old_segments.clone();
+        let remote_segments = self.partitions.remote_segments.clone();
         let removing = self.node.shutdown.blocking(move || {
-            if let Some(old_segments) = old_segments {
-                old_segments.topic_deleted(&topic, id);
+            if let Some(remote_segments) = remote_segments {
+                remote_segments.topic_deleted(&topic, id);
             }
             replicas.remove_topic(&topic, specs)
         });
@@ -288,8 +288,8 @@ impl Publisher {
                 if let Some(store) = &self.object_store {
                     remote_store::configure(store, &values);
                 }
-                if let Some(old_segments) = &self.partitions.old_segments {
-                    old_segments.configure(&values);
+                if let Some(remote_segments) = &self.partitions.remote_segments {
+                    remote_segments.configure(&values);
                 }
                 self.node.values.send_replace(Arc::new(values));
                 self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));

@@ -1,4 +1,4 @@
-//! The one object store of a broker (`object.store.url`), for old segments and for tables.
+//! The one object store of a broker (`object.store.url`), for remote segments and for tables.
 //!
 //! Keys expire, so `object.store.options` is a dynamic config. Its stored value applies after a restart too, when the
 //! broker's properties still have the expired keys.

@@ -11,7 +11,7 @@ use strandline_common::metrics::Metrics;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, Values, broker as key, listener, rules};
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumTiming, SnapshotLimits, Voter,
 };
@@ -43,7 +43,7 @@ use super::schemas::SchemaRegistry;
 use super::shares::SharePartitions;
 use super::tables::{BrokerHandle, TableProvider};
 use super::telemetry::Telemetry;
-use super::tiered::{self, OldSegments};
+use super::tiered::{self, RemoteSegments};
 use super::{Broker, Node, active_controller, remote_store};
 
 /// How many files and maps of logs stay open at most.
@@ -82,7 +82,7 @@ pub struct BrokerOptions {
     /// Whether metadata changes are synced to disk before they take effect. Not needed for data that is deleted with
     /// the broker.
     pub durable: bool,
-    /// The store of old segments and tables, instead of `object.store.url`.
+    /// The store of remote segments and tables, instead of `object.store.url`.
     pub object_store: Option<Store>,
     /// Creates the service that writes Iceberg tables. Without one, no table is written.
     pub tables: Option<TableProvider>,
@@ -122,7 +122,7 @@ impl Broker {
             nodes::check(&to_brokers).map_err(wrong)?;
         }
         let runtime = tokio::runtime::Handle::current();
-        let doors = Doors { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
+        let connector = Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
         let node_id = rules::node_id(&properties);
         let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
         let opening = {
@@ -160,7 +160,7 @@ impl Broker {
             cluster_id: Some(meta.cluster_id.clone()),
             bootstrap_servers: servers,
             wants_vote: properties.get(key::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE),
-            doors: doors.clone(),
+            connector: connector.clone(),
             network: None,
             clock: clock.clone(),
             durable,
@@ -216,17 +216,17 @@ impl Broker {
         if for_segments.is_none() {
             metadata.read(tiered::check_topics).map_err(OpenError::Unsupported)?;
         }
-        let old_segments = match for_segments {
+        let remote_segments = match for_segments {
             Some(store) => {
                 let place = (replicas.dir().handles().fs().clone(), replicas.root().to_owned());
-                Some(Arc::new(OldSegments::new(node.clone(), metadata.clone(), store, place)))
+                Some(Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, place)))
             }
             None => None,
         };
         let partitions =
-            Arc::new(Partitions { node: node.clone(), metadata: metadata.clone(), replicas, old_segments });
-        let doors_to_brokers = Doors { security: to_brokers, ..doors.clone() };
-        let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), doors_to_brokers));
+            Arc::new(Partitions { node: node.clone(), metadata: metadata.clone(), replicas, remote_segments });
+        let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
+        let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), connector_to_brokers));
         let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
         let access = Arc::new(Access::new(metadata.clone(), authorizer));
         let handle =
@@ -234,7 +234,7 @@ impl Broker {
         let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
         let tables = tables.transpose().map_err(OpenError::Unsupported)?;
         let broker = Arc::new_cyclic(|broker| {
-            let connection = ControllerConnection::new(doors, others);
+            let connection = ControllerConnection::new(connector, others);
             let to_controller = Arc::new(ToController::new(broker.clone(), node.clone(), metadata.clone(), connection));
             let telemetry = Arc::new(Telemetry::new(metadata.clone()));
             let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);

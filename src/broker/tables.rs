@@ -12,7 +12,7 @@ use strandline_common::ids::{Offset, Uuid};
 use strandline_common::metrics::samples::Samples;
 use strandline_common::principal::Principal;
 use strandline_config::Values;
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_metadata::Image;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::Operation;
@@ -90,8 +90,8 @@ impl BrokerHandle {
     }
 
     /// Returns what opens connections to the other brokers.
-    pub fn doors(&self) -> &Doors {
-        self.others.doors()
+    pub fn connector(&self) -> &Connector {
+        self.others.connector()
     }
 
     /// Returns the address of this broker's listener for other brokers.

@@ -1,4 +1,4 @@
-//! `strandline acls`: lists, creates and deletes access control entries.
+//! `strandline acls`: lists, creates and deletes ACLs.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -32,11 +32,11 @@ pub(super) struct Acls {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the entries; the options select some of them
+    /// List the ACLs; the options select some of them
     List(Selection),
     /// Allow or deny operations on a resource
     Create(Create),
-    /// Delete the entries that the options select, and list them
+    /// Delete the ACLs that the options select, and list them
     Delete(Selection),
 }
 
@@ -88,10 +88,10 @@ impl Resource {
 struct Selection {
     #[command(flatten)]
     resource: Resource,
-    /// The principal in the entry, such as User:alice
+    /// The principal in the ACL, such as User:alice
     #[arg(long)]
     principal: Option<Principal>,
-    /// The operation in the entry
+    /// The operation in the ACL
     #[arg(long)]
     operation: Option<Operation>,
 }
@@ -123,7 +123,7 @@ struct Create {
     /// read, write, create, delete, alter, describe, all, ... (may be repeated)
     #[arg(long = "operation", value_name = "OPERATION", required = true)]
     operations: Vec<Operation>,
-    /// The only client address to which the entries apply
+    /// The only client address to which the ACLs apply
     #[arg(long, value_name = "ADDRESS", default_value = WILDCARD)]
     host: String,
 }
@@ -153,8 +153,8 @@ impl Create {
 impl Acls {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             let mut output = Output::stdout();

@@ -53,8 +53,8 @@ impl Cluster {
             Some(servers) => self.connect.values_at(servers, Scope::Admin)?,
             None => self.connect.values(Scope::Admin, &[])?,
         };
-        connect::run(async |doors| {
-            let mut admin = Admin::new(doors.clone(), &values)?;
+        connect::run(async |connector| {
+            let mut admin = Admin::new(connector.clone(), &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             if self.bootstrap_controller.is_some()
@@ -62,7 +62,7 @@ impl Cluster {
             {
                 // Apache Kafka's controllers do not forward requests.
                 let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-                admin = Admin::new(doors, &self.connect.values_at(&server, Scope::Admin)?)?;
+                admin = Admin::new(connector, &self.connect.values_at(&server, Scope::Admin)?)?;
             }
             let mut output = Output::stdout();
             match &self.action {

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::path::PathBuf;
 
 use clap::Args;
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::notices::Notices;
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;
@@ -97,16 +97,16 @@ pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str)
 
 /// Runs a command that blocks on its requests to a cluster. It runs on this thread, which does not belong to the
 /// runtime.
-pub(super) fn run_outside(command: impl FnOnce(Doors) -> Result<(), Failure>) -> Result<(), Failure> {
+pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let doors = Doors {
+    let connector = Connector {
         transport: Tcp::shared(),
         clock: SystemClock::shared(),
         runtime: runtime.handle().clone(),
         tokens: None,
         security: Security::default(),
     };
-    let done = command(doors);
+    let done = command(connector);
     runtime.shutdown_background();
     done
 }
@@ -117,11 +117,11 @@ fn runtime() -> std::io::Result<Runtime> {
 }
 
 /// Runs a command that connects to a cluster, on a runtime that ends with it.
-pub(super) fn run<F: Future<Output = Result<(), Failure>>>(command: impl FnOnce(Doors) -> F) -> Result<(), Failure> {
+pub(super) fn run<F: Future<Output = Result<(), Failure>>>(command: impl FnOnce(Connector) -> F) -> Result<(), Failure> {
     let runtime = runtime()?;
     let done = runtime.block_on(async {
         let runtime = Handle::current();
-        command(Doors {
+        command(Connector {
             transport: Tcp::shared(),
             clock: SystemClock::shared(),
             runtime,

@@ -48,11 +48,11 @@ impl Console {
         own.extend(self.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
         let values = self.connect.values(Scope::Admin, &own)?;
         let registry = self.connect.registry(self.schema_registry.as_deref())?;
-        connect::run(async |doors| {
+        connect::run(async |connector| {
             let registry = registry
-                .map(|settings| Arc::new(RegistryClient::new(settings, doors.transport.clone(), doors.clock.clone())));
+                .map(|settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone())));
             let mut terminate = signal(SignalKind::terminate())?;
-            let admin = Admin::new(doors, &values)?;
+            let admin = Admin::new(connector, &values)?;
             // A wrong address is reported here, and not in the page.
             admin.network().any().await?;
             let options = Options { can_change: self.allow_changes, registry, ..Options::default() };

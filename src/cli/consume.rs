@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use strandline_client::network::Wanted;
+use strandline_client::network::MetadataScope;
 use strandline_client::offsets::{EARLIEST, LATEST};
-use strandline_client::{ClientError, Doors};
+use strandline_client::{ClientError, Connector};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::Scope;
 
@@ -152,8 +152,8 @@ impl Consume {
         // A misspelt topic name is an error; the topic must not be created.
         own.push(("allow.auto.create.topics", "false"));
         let values = self.connect.values(Scope::Consumer, &own)?;
-        connect::run(async |doors: Doors| {
-            let mut consumer = Consumer::new(doors, &values)?;
+        connect::run(async |connector: Connector| {
+            let mut consumer = Consumer::new(connector, &values)?;
             let reading = Reading {
                 consumer: &mut consumer,
                 output: Output::stdout(),
@@ -198,7 +198,7 @@ impl Consume {
             return Ok(reading.consumer.subscribe_pattern(&self.topics.join("|"))?);
         }
         let names: Vec<Arc<str>> = self.topics.iter().map(|topic| topic.as_str().into()).collect();
-        let view = network.refresh(Wanted::Topics(&names), false).await?;
+        let view = network.refresh(MetadataScope::Topics(&names), false).await?;
         let mut partitions = Vec::new();
         for name in &names {
             if let Some(code) = view.errors.get(name) {

@@ -38,9 +38,9 @@ impl Doctor {
             None => self.connect.values(Scope::Admin, &[])?,
         };
         let question = Question { topics: self.topics, group: self.group, reader: None };
-        connect::run(async |doors| {
-            let config = NetworkConfig::new(&doors, &values)?;
-            let report = examine(&doors, &config, &question).await;
+        connect::run(async |connector| {
+            let config = NetworkConfig::new(&connector, &values)?;
+            let report = examine(&connector, &config, &question).await;
             write(&report, self.json)?;
             if report.is_ok() { Ok(()) } else { Err(Failure::Reported) }
         })

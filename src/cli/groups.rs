@@ -11,7 +11,7 @@ use strandline_client::admin::groups::GroupDescription;
 use strandline_client::admin::record_counts::OffsetRange;
 use strandline_client::admin::share_groups::{GroupOffsets, Jobs};
 use strandline_client::consumer::Consumer;
-use strandline_client::network::Wanted;
+use strandline_client::network::MetadataScope;
 use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
@@ -132,8 +132,8 @@ fn topic_and_partitions(text: &str) -> Result<(&str, Option<Vec<i32>>), String> 
 impl Groups {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             let mut output = Output::stdout();
@@ -165,10 +165,10 @@ impl Groups {
     }
 
     async fn redrive(&self, admin: &Admin, group: &str, topic: &str, output: &mut Output) -> Result<(), Failure> {
-        let (doors, id) = (admin.network().doors(), redrive::progress_group(group));
+        let (connector, id) = (admin.network().connector(), redrive::progress_group(group));
         let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
-        let mut consumer = Consumer::new(doors.clone(), &self.connect.values(Scope::Consumer, &own)?)?;
-        let producer = Producer::new(doors.clone(), &self.connect.values(Scope::Producer, &redrive::PRODUCER)?)?;
+        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(Scope::Consumer, &own)?)?;
+        let producer = Producer::new(connector.clone(), &self.connect.values(Scope::Producer, &redrive::PRODUCER)?)?;
         let redriven = redrive::redrive(admin, &mut consumer, &producer, group, topic).await?;
         let mut table = Table::new(&["group", "topic", "sent", "skipped"]);
         table.row([json!(group), json!(topic), json!(redriven.sent), json!(redriven.skipped)]);
@@ -357,7 +357,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
 async fn wanted(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
     let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
-    let view = admin.network().refresh(Wanted::Topics(&names), false).await?;
+    let view = admin.network().refresh(MetadataScope::Topics(&names), false).await?;
     let mut partitions = Vec::new();
     for (name, chosen) in parsed {
         if let Some(code) = view.errors.get(name) {

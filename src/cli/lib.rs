@@ -74,7 +74,7 @@ enum Command {
     Transactions(transactions::Transactions),
     /// List users, set their passwords and delete them
     Users(users::Users),
-    /// List, create and delete access control entries
+    /// List, create and delete ACLs
     Acls(acls::Acls),
     /// List, set and delete quotas of users, client ids and addresses
     Quotas(quotas::Quotas),

@@ -16,7 +16,7 @@ use strandline_arrow::files::csv::Decimal;
 use strandline_arrow::files::{self, Csv, CsvOptions, Lines, Source, Utf8, text};
 use strandline_arrow::plan::Made;
 use strandline_arrow::{TableOptions, TablePlan, TableSender};
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
 use strandline_config::Scope;
 
@@ -218,9 +218,9 @@ impl Load {
         let plan = TablePlan::new(schema, &TableOptions { key, value, ..TableOptions::default() })?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(Scope::Producer, &own)?;
-        connect::run_outside(|doors: Doors| {
-            let runtime = doors.runtime.clone();
-            let producer = Producer::new(doors, &values)?;
+        connect::run_outside(|connector: Connector| {
+            let runtime = connector.runtime.clone();
+            let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
             let mut sender = TableSender::new(plan, batches, Bulk::new(&producer, &topic.name)?)?;
             while !sender.advance(STEP)? {}

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_arrow::files::text::without_mark;
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::producer::{Delivery, NotSent, Producer, Record};
 use strandline_config::Scope;
 use strandline_record::Header;
@@ -97,8 +97,8 @@ impl Produce {
             .iter()
             .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
             .collect();
-        connect::run(async |doors: Doors| {
-            let producer = Producer::new(doors, &values)?;
+        connect::run(async |connector: Connector| {
+            let producer = Producer::new(connector, &values)?;
             let mut sending = Sending {
                 producer: &producer,
                 template: Record {

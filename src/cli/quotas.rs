@@ -108,8 +108,8 @@ impl Entity {
 impl Quotas {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             self.act(&admin).await

@@ -16,7 +16,7 @@ use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_arrow::source::SharedSource;
 use strandline_arrow::store::StoreSource;
 use strandline_arrow::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::admin::Admin;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::Timestamp;
@@ -85,7 +85,7 @@ pub(super) struct ScanTopic {
     /// the Python package)
     #[arg(long, value_parser = format, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or old segments in an object store,
+    /// Read the data dir of a stopped broker instead of a cluster, without changing it; or remote segments in an object store,
     /// given by its URL
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -140,14 +140,14 @@ impl ScanTopic {
         let options = self.options(now)?;
         let is_store = |url: &&str| url.contains("://") || strandline_tiered::topics::is_store(&RealFs, url.as_ref());
         if let Some(url) = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store) {
-            return connect::run_outside(|doors| {
+            return connect::run_outside(|connector| {
                 let schemas = self.schemas(|form| match form {
                     Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
                     _ => Err(Failure::Sentence(
                         "an object store has no schemas: scan the topic of a running cluster".into(),
                     )),
                 })?;
-                let stored = doors.runtime.block_on(async {
+                let stored = connector.runtime.block_on(async {
                     let topics = self.store.list(url).await?;
                     let topic = topics.topic(&self.topic).await?;
                     let missing = || Failure::Sentence(format!("topic {}: {url} has no segment of it", self.topic));
@@ -155,7 +155,7 @@ impl ScanTopic {
                 });
                 let (files, topic) = stored?;
                 let source =
-                    StoreSource::new(files, doors.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
+                    StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
                 self.write(Arc::new(source), options, schemas)
             });
         }
@@ -165,10 +165,10 @@ impl ScanTopic {
             return self.write(self.topic_in(&opened)?, options, schemas);
         }
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run_outside(|doors| {
-            let admin = Admin::new(doors.clone(), &values)?;
+        connect::run_outside(|connector| {
+            let admin = Admin::new(connector.clone(), &values)?;
             let source = Arc::new(FetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
-            let schemas = self.schemas(|form| self.in_registry(&doors, form));
+            let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let done = schemas.and_then(|schemas| self.write(source, options, schemas));
             admin.close();
             done
@@ -186,11 +186,11 @@ impl ScanTopic {
     }
 
     /// Returns the schemas in a registry.
-    fn in_registry(&self, doors: &Doors, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+    fn in_registry(&self, connector: &Connector, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
         match self.connect.registry(self.schema_registry.as_deref())? {
             Some(settings) => {
-                let client = RegistryClient::new(settings, doors.transport.clone(), doors.clock.clone());
-                Ok(ValueSchemas::new(Arc::new(client), doors.runtime.clone(), form))
+                let client = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
+                Ok(ValueSchemas::new(Arc::new(client), connector.runtime.clone(), form))
             }
             None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
             None => {

@@ -35,8 +35,8 @@ pub(super) struct Snapshot {
 impl Snapshot {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run_outside(|doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run_outside(|connector| {
+            let admin = Admin::new(connector, &values)?;
             let (broker, _) = Values::broker(std::iter::empty::<(&str, &str)>())?;
             let (mask, now) = (self.mask.map(Mask::fields), SystemClock::shared().now());
             let written =

@@ -8,7 +8,7 @@ use strandline_client::admin::configs::{Alteration, Resource};
 use strandline_client::admin::topics::NewTopic;
 use strandline_client::admin::{Admin, Each};
 use strandline_client::metadata::TopicView;
-use strandline_client::network::Wanted;
+use strandline_client::network::MetadataScope;
 use strandline_client::offsets::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
 };
@@ -83,7 +83,7 @@ enum Action {
     },
     /// Move replicas to other brokers, cancel moves, or show moves in progress
     Reassign(super::reassign::Reassign),
-    /// Create topics again from their old segments in an object store
+    /// Create topics again from their remote segments in an object store
     Restore(super::restore_topics::Restore),
     /// Delete topics with all their records
     Delete {
@@ -96,7 +96,7 @@ enum Action {
         /// The topic
         name: String,
         /// latest, earliest, max (the record with the largest timestamp), milliseconds, or 2013-01-01T05:15:00Z; for
-        /// topics with old segments in an object store also earliest-local, latest-tiered and earliest-pending-upload
+        /// topics with remote segments in an object store also earliest-local, latest-tiered and earliest-pending-upload
         #[arg(long, default_value = "latest", allow_hyphen_values = true)]
         time: String,
     },
@@ -116,9 +116,9 @@ enum Action {
 impl Topics {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |doors| {
-            let clock = doors.clock.clone();
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let clock = connector.clock.clone();
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             let mut output = Output::stdout();
@@ -278,7 +278,7 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Top
         return Ok(admin.list_topics(false).await?);
     }
     let wanted: Vec<Arc<str>> = names.iter().map(|name| name.as_str().into()).collect();
-    let view = admin.network().refresh(Wanted::Topics(&wanted), false).await?;
+    let view = admin.network().refresh(MetadataScope::Topics(&wanted), false).await?;
     let found = wanted.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
         (_, Some(code)) => Err(Failure::Sentence(format!("topic {name}: {code}"))),

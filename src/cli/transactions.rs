@@ -57,8 +57,8 @@ enum Action {
 impl Transactions {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             let mut output = Output::stdout();

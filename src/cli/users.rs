@@ -72,8 +72,8 @@ impl Users {
         if let Action::Set { user, password: password @ None, .. } = &mut self.action {
             *password = Some(read_password(user)?);
         }
-        connect::run(async |doors| {
-            let admin = Admin::new(doors, &values)?;
+        connect::run(async |connector| {
+            let admin = Admin::new(connector, &values)?;
             // An unreachable cluster is reported at once, not after default.api.timeout.ms.
             admin.network().any().await?;
             self.act(&admin).await

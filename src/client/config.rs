@@ -13,7 +13,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_record::{Codec, Compression};
 use strandline_security::Security;
 
-use super::Doors;
+use super::Connector;
 
 fn ms(value: i64) -> Duration {
     Duration::from_millis(value.max(0) as u64)
@@ -97,7 +97,7 @@ impl NetworkConfig {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a server that is not host:port, and for settings of TLS or SASL that cannot be used.
-    pub fn new(doors: &Doors, values: &Values) -> Result<NetworkConfig> {
+    pub fn new(connector: &Connector, values: &Values) -> Result<NetworkConfig> {
         let bootstrap = values
             .get(client::BOOTSTRAP_SERVERS)
             .iter()
@@ -112,7 +112,7 @@ impl NetworkConfig {
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityKeys::of_client(values));
-        let security = Security::of(protocol, &mechanism, &keys, doors.tokens.clone());
+        let security = Security::of(protocol, &mechanism, &keys, connector.tokens.clone());
         Ok(NetworkConfig {
             bootstrap,
             client_id: values.get(client::CLIENT_ID),

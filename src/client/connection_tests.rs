@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::clock::Clock;
 use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, all_versions, doors, values, while_time_passes};
+use strandline_connection::testing::{Answer, FakeBroker, all_versions, connector, values, while_time_passes};
 use strandline_connection::*;
 use strandline_protocol::messages::api_versions::ApiVersion;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
@@ -17,15 +17,15 @@ use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use crate::config::NetworkConfig;
-use crate::network::{Network, Wanted};
+use crate::network::{Network, MetadataScope};
 
 fn options() -> ConnectionOptions {
     let (connect_timeout, request_timeout) = (Duration::from_secs(10), Duration::from_secs(30));
     ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None }
 }
 
-async fn open(doors: &Doors, options: ConnectionOptions) -> Result<Arc<Connection>> {
-    Connection::dial(doors, "fake", 9092, options).await
+async fn open(connector: &Connector, options: ConnectionOptions) -> Result<Arc<Connection>> {
+    Connection::dial(connector, "fake", 9092, options).await
 }
 
 fn echo(broker: &FakeBroker) {
@@ -40,8 +40,8 @@ fn echo(broker: &FakeBroker) {
 async fn pipelined_requests_get_their_own_replies() {
     let broker = FakeBroker::new(1);
     echo(&broker);
-    let (doors, _clock) = doors(&broker);
-    let connection = open(&doors, options()).await.unwrap();
+    let (connector, _clock) = connector(&broker);
+    let connection = open(&connector, options()).await.unwrap();
     let version = connection.version(ApiKey::Heartbeat).unwrap();
     let ask = |generation_id| HeartbeatRequest { generation_id, ..Default::default() };
     let replies: Vec<_> = (0..20).map(|n| connection.start(&ask(n), version).unwrap()).collect();
@@ -57,7 +57,7 @@ async fn pipelined_requests_get_their_own_replies() {
 #[tokio::test]
 async fn a_refused_version_of_api_versions_is_replaced_by_the_brokers() {
     let broker = FakeBroker::new(1);
-    let (doors, _clock) = doors(&broker);
+    let (connector, _clock) = connector(&broker);
     let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = requests.clone();
     // A very old broker: it answers unsupported versions in version 0.
@@ -71,7 +71,7 @@ async fn a_refused_version_of_api_versions_is_replaced_by_the_brokers() {
         let version = if version > 1 { 0 } else { version };
         strandline_protocol::encode_response::<ApiVersionsRequest>(&response, version, correlation).unwrap()
     });
-    open(&doors, options()).await.unwrap();
+    open(&connector, options()).await.unwrap();
     assert_eq!(*requests.lock(), [ApiKey::ApiVersions.spec().served.max, 1]);
 }
 
@@ -91,8 +91,8 @@ async fn each_request_goes_out_in_the_highest_version_that_both_know() {
         }
         Answer::Reply(response)
     });
-    let (doors, _clock) = doors(&broker);
-    let connection = open(&doors, options()).await.unwrap();
+    let (connector, _clock) = connector(&broker);
+    let connection = open(&connector, options()).await.unwrap();
     connection.call(&MetadataRequest { topics: None, ..Default::default() }).await.unwrap();
     assert_eq!(broker.requests.lock().last(), Some(&(ApiKey::Metadata, 5)));
     let none = connection.version(ApiKey::LeaveGroup).unwrap_err().to_string();
@@ -104,8 +104,8 @@ async fn each_request_goes_out_in_the_highest_version_that_both_know() {
 async fn a_late_response_closes_the_connection_and_fails_all_requests() {
     let broker = FakeBroker::new(1);
     broker.on(|_: HeartbeatRequest, _| Answer::Silence);
-    let (doors, clock) = doors(&broker);
-    let connection = open(&doors, options()).await.unwrap();
+    let (connector, clock) = connector(&broker);
+    let connection = open(&connector, options()).await.unwrap();
     let request = HeartbeatRequest::default();
     let (first, second) = while_time_passes(&clock, async {
         let patient = connection.call_at(&request, 4, Duration::from_secs(300));
@@ -122,8 +122,8 @@ async fn a_late_response_closes_the_connection_and_fails_all_requests() {
 async fn a_broker_that_hangs_up_fails_every_caller_at_once() {
     let broker = FakeBroker::new(1);
     broker.on(|_: HeartbeatRequest, _| Answer::HangUp);
-    let (doors, _clock) = doors(&broker);
-    let connection = open(&doors, options()).await.unwrap();
+    let (connector, _clock) = connector(&broker);
+    let connection = open(&connector, options()).await.unwrap();
     let request = HeartbeatRequest::default();
     let (first, second) = tokio::join!(connection.call(&request), connection.call(&request));
     for error in [first.unwrap_err(), second.unwrap_err()] {
@@ -141,8 +141,8 @@ async fn a_response_out_of_order_or_of_no_sensible_size_ends_the_connection() {
             bad.iter().for_each(|byte| encoder.i8(*byte as i8));
             encoder.finish()
         });
-        let (doors, _clock) = doors(&broker);
-        let connection = open(&doors, options()).await.unwrap();
+        let (connector, _clock) = connector(&broker);
+        let connection = open(&connector, options()).await.unwrap();
         assert!(connection.call(&HeartbeatRequest::default()).await.is_err());
         assert!(connection.is_closed());
     }
@@ -152,9 +152,9 @@ async fn a_response_out_of_order_or_of_no_sensible_size_ends_the_connection() {
 async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
     let broker = FakeBroker::new(1);
     echo(&broker);
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     let options = ConnectionOptions { max_idle: Some(Duration::from_secs(60)), ..options() };
-    let connection = open(&doors, options).await.unwrap();
+    let connection = open(&connector, options).await.unwrap();
     for _ in 0..3 {
         let rest = async { clock.sleep(Duration::from_secs(40)).await };
         while_time_passes(&clock, rest).await;
@@ -169,9 +169,9 @@ async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
 async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
     let broker = FakeBroker::new(1);
     broker.refuses.store(true, Ordering::SeqCst);
-    let (doors, clock) = doors(&broker);
-    let config = NetworkConfig::new(&doors, &values(Scope::Admin, &[])).unwrap();
-    let network = Network::new(doors, config);
+    let (connector, clock) = connector(&broker);
+    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let network = Network::new(connector, config);
     let start = clock.monotonic();
     for _ in 0..5 {
         assert!(while_time_passes(&clock, network.any()).await.unwrap_err().retriable());
@@ -192,12 +192,12 @@ async fn a_silent_broker_is_tried_last() {
     broker.join("other", &other);
     broker.on(|_: HeartbeatRequest, _| Answer::Silence);
     other.on(|_: HeartbeatRequest, _| Answer::Reply(HeartbeatResponse::default()));
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     let servers = [("bootstrap.servers", "fake:9092,other:9092")];
-    let config = NetworkConfig::new(&doors, &values(Scope::Admin, &servers)).unwrap();
-    let network = Network::new(doors, config);
+    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &servers)).unwrap();
+    let network = Network::new(connector, config);
     other.refuses.store(true, Ordering::SeqCst);
-    while_time_passes(&clock, network.refresh(Wanted::All, false)).await.unwrap();
+    while_time_passes(&clock, network.refresh(MetadataScope::All, false)).await.unwrap();
     other.refuses.store(false, Ordering::SeqCst);
     let request = HeartbeatRequest::default();
     let asking = || network.call_any(&request);
@@ -211,9 +211,9 @@ async fn a_silent_broker_is_tried_last() {
 #[tokio::test]
 async fn a_missing_topic_is_looked_up_until_the_timeout() {
     let broker = FakeBroker::new(2);
-    let (doors, clock) = doors(&broker);
-    let config = NetworkConfig::new(&doors, &values(Scope::Admin, &[])).unwrap();
-    let network = Network::new(doors, config);
+    let (connector, clock) = connector(&broker);
+    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let network = Network::new(connector, config);
     let topic = network.topic(&"t".into(), false, Duration::from_secs(1)).await.unwrap();
     assert_eq!(topic.partitions.len(), 2);
     let missing = while_time_passes(&clock, network.topic(&"u".into(), false, Duration::from_secs(1))).await;
@@ -234,9 +234,9 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
         };
         Answer::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
     });
-    let (doors, _clock) = doors(&broker);
-    let config = NetworkConfig::new(&doors, &values(Scope::Admin, &[])).unwrap();
-    let network = Network::new(doors, config);
+    let (connector, _clock) = connector(&broker);
+    let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+    let network = Network::new(connector, config);
     for _ in 0..3 {
         assert_eq!(network.coordinator("g").await.unwrap(), 1);
     }
@@ -249,10 +249,10 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
 #[tokio::test]
 async fn the_client_keeps_still_for_the_throttle_time() {
     let broker = FakeBroker::new(1);
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     broker
         .on(|_: HeartbeatRequest, _| Answer::Reply(HeartbeatResponse { throttle_time_ms: 700, ..Default::default() }));
-    let connection = open(&doors, options()).await.unwrap();
+    let connection = open(&connector, options()).await.unwrap();
     connection.call(&HeartbeatRequest::default()).await.unwrap();
     let began = clock.monotonic();
     // That time does not count for the request's timeout.

@@ -13,7 +13,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchError, batches};
 
-use super::network::{Network, Purpose, Wanted};
+use super::network::{Network, Purpose, MetadataScope};
 use super::offsets::{local_start, retrying};
 use super::{ClientError, Result};
 
@@ -62,10 +62,10 @@ impl FetchBatches {
             let topic = &topic;
             async move {
                 if refresh {
-                    network.refresh(Wanted::Topics(topic), false).await?;
+                    network.refresh(MetadataScope::Topics(topic), false).await?;
                 }
                 let fetched = self.fetch_once(network).await?;
-                // A broker sends nothing while its object store is slow, or the quota for old records is exceeded.
+                // A broker sends nothing while its object store is slow, or the quota for remote records is exceeded.
                 let is_missing = fetched.batches.is_empty() && self.offset < fetched.end;
                 if is_missing && self.offset < local_start(network, &self.partition, within).await? {
                     let what =

@@ -12,7 +12,7 @@
 //! | managing topics, groups and configs | [`admin`] |
 //! | finding out why a client reads or writes nothing | [`doctor`] |
 //!
-//! All clients run on the runtime, the clock and the transport that they are given ([`Doors`]). This module does not
+//! All clients run on the runtime, the clock and the transport that they are given ([`Connector`]). This module does not
 //! depend on the broker's code: it uses the Kafka protocol for Apache Kafka and for Strandline alike.
 
 pub mod admin;
@@ -30,4 +30,4 @@ pub mod producer;
 pub mod queue;
 pub mod trouble;
 
-pub use strandline_connection::{ClientError, Doors, Result};
+pub use strandline_connection::{ClientError, Connector, Result};

@@ -22,14 +22,14 @@ use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
-use super::Doors;
+use super::Connector;
 use super::config::NetworkConfig;
 use super::metadata::{BrokerView, ClusterView, TopicView};
 use super::trouble::{EARLY, Troubles};
 
 /// The topics of a metadata request.
 #[derive(Debug, Clone, Copy)]
-pub enum Wanted<'a> {
+pub enum MetadataScope<'a> {
     /// All topics.
     All,
     /// These topics.
@@ -53,7 +53,7 @@ pub enum Purpose {
 /// The connections to all brokers of a cluster.
 #[derive(Debug)]
 pub struct Network {
-    doors: Doors,
+    connector: Connector,
     config: NetworkConfig,
     view: RwLock<Arc<ClusterView>>,
     slots: Mutex<HashMap<(String, u16, Purpose), Arc<Slot>>>,
@@ -85,10 +85,10 @@ struct Attempt {
 
 impl Network {
     /// Creates a network that knows only its bootstrap servers, and has no connection yet.
-    pub fn new(doors: Doors, config: NetworkConfig) -> Arc<Network> {
-        let doors = Doors { security: config.security.clone(), ..doors };
+    pub fn new(connector: Connector, config: NetworkConfig) -> Arc<Network> {
+        let connector = Connector { security: config.security.clone(), ..connector };
         Arc::new(Network {
-            doors,
+            connector,
             config,
             view: RwLock::default(),
             slots: Mutex::default(),
@@ -102,8 +102,8 @@ impl Network {
     }
 
     /// Returns its clock, transport and runtime.
-    pub fn doors(&self) -> &Doors {
-        &self.doors
+    pub fn connector(&self) -> &Connector {
+        &self.connector
     }
 
     /// Returns its configuration.
@@ -129,12 +129,12 @@ impl Network {
 
     /// Notes that `what` failed now: see [`Troubles::failed`].
     pub(super) fn note_trouble(&self, what: &str, error: &ClientError) {
-        self.troubles.failed(what, self.doors.clock.monotonic(), error);
+        self.troubles.failed(what, self.connector.clock.monotonic(), error);
     }
 
     /// Returns the failure that explains a timeout now.
     pub fn trouble(&self) -> Option<ClientError> {
-        self.troubles.latest(self.doors.clock.monotonic())
+        self.troubles.latest(self.connector.clock.monotonic())
     }
 
     /// Returns the cluster's metadata.
@@ -145,7 +145,7 @@ impl Network {
     /// Returns the age of the metadata.
     pub fn age(&self) -> Duration {
         let refreshed = Duration::from_millis(self.refreshed.load(Ordering::Relaxed));
-        self.doors.clock.monotonic().saturating_sub(refreshed)
+        self.connector.clock.monotonic().saturating_sub(refreshed)
     }
 
     /// Returns a connection to a broker.
@@ -279,9 +279,9 @@ impl Network {
         if let Some(connection) = slot.open() {
             return Ok(connection);
         }
-        let rest = attempt.not_before.saturating_sub(self.doors.clock.monotonic());
+        let rest = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
         if !rest.is_zero() {
-            self.doors.clock.sleep(rest).await;
+            self.connector.clock.sleep(rest).await;
         }
         let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
         let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
@@ -303,7 +303,7 @@ impl Network {
             Err(error) => {
                 let error = if self.reached.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
                 attempt.failures += 1;
-                attempt.not_before = self.doors.clock.monotonic() + self.config.reconnect.after(attempt.failures);
+                attempt.not_before = self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
                 self.note_trouble(&name, &error);
                 Err(error)
             }
@@ -317,7 +317,7 @@ impl Network {
         address: &Arc<str>,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
-        let clock = &self.doors.clock;
+        let clock = &self.connector.clock;
         let began = clock.monotonic();
         // The user may not know this address, so the error says where it comes from.
         let origin = match advertised {
@@ -329,7 +329,7 @@ impl Network {
         let stage = Mutex::new(Stage::Connecting);
         let opening = async {
             let options = self.config.connections();
-            let opened = Connection::dial_watched(&self.doors, host, *port, options, &stage).await;
+            let opened = Connection::dial_watched(&self.connector, host, *port, options, &stage).await;
             let stage = *stage.lock();
             opened.map_err(|error| if stage <= Stage::Handshaking { error.with(&origin) } else { error })
         };
@@ -360,15 +360,15 @@ impl Network {
     ///
     /// # Errors
     /// Connection errors. A topic's own error is in [`ClusterView::errors`].
-    pub async fn refresh(&self, wanted: Wanted<'_>, create: bool) -> Result<Arc<ClusterView>> {
+    pub async fn refresh(&self, wanted: MetadataScope<'_>, create: bool) -> Result<Arc<ClusterView>> {
         let _one = self.refreshing.lock().await;
         let connection = self.any().await?;
         let version = connection.version(ApiKey::Metadata)?;
         let topics = match wanted {
             // Version 0 requests all topics with an empty list; later versions with null.
-            Wanted::All if version == 0 => Some(Vec::new()),
-            Wanted::All => None,
-            Wanted::Topics(names) => Some(
+            MetadataScope::All if version == 0 => Some(Vec::new()),
+            MetadataScope::All => None,
+            MetadataScope::Topics(names) => Some(
                 names
                     .iter()
                     .map(|name| MetadataRequestTopic { name: Some(Str::from(&**name)), ..Default::default() })
@@ -383,8 +383,8 @@ impl Network {
         }
         self.doubted.lock().retain(|address| **address == **connection.address());
         let mut view = self.view.write();
-        *view = Arc::new(view.merged(&response, matches!(wanted, Wanted::All)));
-        self.refreshed.store(self.doors.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+        *view = Arc::new(view.merged(&response, matches!(wanted, MetadataScope::All)));
+        self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
         Ok(view.clone())
     }
 
@@ -426,13 +426,13 @@ impl Network {
             return Ok(topic.clone());
         }
         let what = format!("topic {name}");
-        let clock = &self.doors.clock;
+        let clock = &self.connector.clock;
         let began = clock.monotonic();
         let mut failures = 0;
         loop {
             let left = (began + within).saturating_sub(clock.monotonic());
             let result = tokio::select! {
-                result = self.refresh(Wanted::Topics(std::slice::from_ref(name)), create) => result,
+                result = self.refresh(MetadataScope::Topics(std::slice::from_ref(name)), create) => result,
                 () = clock.sleep(left) => {
                     return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
                 }

@@ -21,7 +21,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::network::{Network, Purpose, Wanted};
+use super::network::{Network, Purpose, MetadataScope};
 use super::trouble::{self, EARLY, MISSING};
 use super::{ClientError, Result};
 
@@ -98,7 +98,7 @@ pub async fn retrying<T, F>(network: &Network, within: Duration, mut attempt: im
 where
     F: Future<Output = Result<T>>,
 {
-    let began = network.doors().clock.monotonic();
+    let began = network.connector().clock.monotonic();
     let mut attempts = Attempts { network, within, began, failures: 0, logged: false, last: None };
     loop {
         let error = tokio::select! {
@@ -125,12 +125,12 @@ struct Attempts<'a> {
 impl Attempts<'_> {
     fn left(&self) -> Duration {
         let deadline = self.network.deadline(self.began, self.within);
-        deadline.saturating_sub(self.network.doors().clock.monotonic())
+        deadline.saturating_sub(self.network.connector().clock.monotonic())
     }
 
     /// Returns when the time is over.
     async fn late(&self) {
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         clock.sleep(self.left()).await;
         while !self.left().is_zero() {
             clock.sleep(self.left()).await;
@@ -148,7 +148,7 @@ impl Attempts<'_> {
     /// This error, if there is none.
     async fn failed(&mut self, error: ClientError) -> Result<()> {
         self.failures += 1;
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         let rest = self.network.config().retry.after(self.failures);
         if !error.retriable() || rest >= self.left() {
             return Err(error);
@@ -180,7 +180,7 @@ pub async fn list_offsets(
         names.into_iter().map(Arc::from).collect()
     };
     let found = parking_lot::Mutex::new(HashMap::new());
-    let clock = &network.doors().clock;
+    let clock = &network.connector().clock;
     let missing_until = clock.monotonic() + MISSING;
     let mut first = true;
     retrying(network, within, || {
@@ -188,7 +188,7 @@ pub async fn list_offsets(
         let (found, topics) = (&found, &topics);
         async move {
             if !known {
-                network.refresh(Wanted::Topics(topics), false).await?;
+                network.refresh(MetadataScope::Topics(topics), false).await?;
             }
             match list_offsets_once(network, wanted, read_committed, found).await {
                 Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
@@ -226,7 +226,7 @@ pub async fn epoch_end(
 ) -> Result<Option<Offset>> {
     let topics = [Arc::from(partition.topic.as_str())];
     retrying(network, within, || async {
-        network.refresh(Wanted::Topics(&topics), false).await?;
+        network.refresh(MetadataScope::Topics(&topics), false).await?;
         let what = || format!("the end of leader epoch {epoch} in {partition}");
         let leader = network.view().leader_or_error(partition);
         let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, what()))?;
@@ -536,7 +536,7 @@ pub async fn commit(
         let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
         if error.is_missing_topic() {
             // The coordinator may not know a new topic yet, so the metadata decides.
-            let view = network.refresh(Wanted::Topics(&topics), false).await?;
+            let view = network.refresh(MetadataScope::Topics(&topics), false).await?;
             if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
                 return Ok(Err(error));
             }

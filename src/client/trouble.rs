@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn a_lasting_failure_is_logged_once() {
         let troubles = Troubles::default();
-        let error = ClientError::Closed("door");
+        let error = ClientError::Closed("client");
         let logged = |troubles: &Troubles| troubles.0.lock().get("a").map(|trouble| trouble.logged);
         troubles.failed("a", Duration::from_secs(10), &error);
         assert_eq!(logged(&troubles), Some(false));

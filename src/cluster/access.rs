@@ -1,12 +1,12 @@
 //! TLS and users for a cluster on this machine: one call makes the certificates and the configuration of all brokers.
 //!
-//! The certificates are valid only for this cluster: its authority is made with them, and its key is not kept. Brokers
+//! The certificates are valid only for this cluster: its CA is made with them, and its key is not kept. Brokers
 //! log in to each other as a user of their own.
 
 use strandline_config::listener::SecurityProtocol;
 use strandline_security::Secret;
 
-use super::authority::{Authority, names_of};
+use super::ca::{CertificateAuthority, names_of};
 use super::settings::BrokerSettings;
 
 /// The user of the brokers, and of the clients that the cluster itself creates.
@@ -20,7 +20,7 @@ const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 pub struct Access {
     /// How connections are protected.
     pub protocol: SecurityProtocol,
-    /// The certificate of the authority, in PEM.
+    /// The certificate of the CA, in PEM.
     pub authority: Option<String>,
     /// The users with their passwords, the cluster's own user first.
     pub users: Vec<(String, Secret)>,
@@ -75,7 +75,7 @@ impl Access {
         settings.set(&format!("{listener}.plain.sasl.jaas.config"), &login);
     }
 
-    /// Lets access control entries decide what users may do. Besides those in `super.users`, only the cluster's own user
+    /// Lets ACLs decide what users may do. Besides those in `super.users`, only the cluster's own user
     /// may do everything.
     ///
     /// # Errors
@@ -161,9 +161,9 @@ fn quoted(password: &Secret) -> String {
     format!("\"{}\"", password.reveal().replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Makes an authority and a certificate for this machine and `host`; returns the authority's certificate.
+/// Makes a CA and a certificate for this machine and `host`; returns the CA's certificate.
 fn certify(settings: &mut BrokerSettings, host: &str) -> Result<String, String> {
-    let authority = Authority::new("Strandline test authority", None)?;
+    let authority = CertificateAuthority::new("Strandline test authority", None)?;
     let mut names = names_of("");
     names.extend(names_of(host));
     names.sort();

@@ -1,4 +1,4 @@
-//! Forks: an independent copy of a running cluster, with all records, groups, transactions, users, rights and configs.
+//! Forks: an independent copy of a running cluster, with all records, groups, transactions, users, permissions and configs.
 //!
 //! ```text
 //! 1. each broker closes large active segments, so that they are shared and not copied
@@ -67,7 +67,7 @@ impl LocalCluster {
     /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
     /// there is none.
     pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<Files>, CopyError> {
-        let Some((url, options)) = self.store_of_old_segments() else {
+        let Some((url, options)) = self.store_of_remote_segments() else {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
             return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
         };

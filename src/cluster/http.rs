@@ -21,7 +21,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use strandline_broker::Broker;
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::admin::Admin;
 use strandline_common::ids::NodeId;
 use strandline_common::metrics::samples::Sample;
@@ -145,7 +145,7 @@ fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryCl
 
 /// Returns an admin client for the console. It connects when somebody opens the page.
 fn admin(settings: &BrokerSettings, address: SocketAddr) -> Option<Admin> {
-    let doors = Doors {
+    let connector = Connector {
         transport: settings.transport.clone(),
         clock: settings.socket_clock.clone(),
         runtime: Handle::current(),
@@ -155,7 +155,7 @@ fn admin(settings: &BrokerSettings, address: SocketAddr) -> Option<Admin> {
     let servers = address.to_string();
     let own = [("bootstrap.servers", servers.as_str()), ("default.api.timeout.ms", "10000")];
     let (values, _) = Values::client(Scope::Admin, own).ok()?;
-    Admin::new(doors, &values).ok()
+    Admin::new(connector, &values).ok()
 }
 
 /// A broker that may have ended. A client that reads slowly must not keep its data dir locked.

@@ -7,7 +7,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `settings`, `running` | the settings of a broker; a bound broker, and a running one |
-//! | `local`, `hurt` | all brokers of a cluster; fault injection for tests |
+//! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
 //! | `fork`, `snapshots` | independent copies of a running cluster, and its snapshots |
 //! | `runner` | running a broker in this process or in a process of its own |
 //! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
@@ -17,20 +17,20 @@
 //! | `console` | what the console's page can change in a cluster |
 //! | `access` | TLS and users for a cluster in this process |
 //! | `new_cluster` | the files of a new cluster with TLS, users and access control |
-//! | `authority` | a certificate authority for one cluster |
+//! | `ca` | a certificate authority for one cluster |
 //! | `http`, `services` | the HTTP servers of a broker: for people, and for programs with a login |
 //! | `schema_registry`, `iceberg_catalog` | the services |
 //! | `tables`, `metrics` | topics, and the metrics of all brokers, as tables |
 
 mod access;
-mod authority;
+mod ca;
 mod child;
 mod console;
 mod controlled;
 mod fork;
 mod health;
 mod http;
-mod hurt;
+mod faults;
 mod iceberg_catalog;
 mod links;
 mod local;
@@ -52,7 +52,7 @@ pub use access::Access;
 pub use console::LocalControl;
 pub use controlled::{ControlError, serve_for_parent};
 pub use fork::ForkOptions;
-pub use hurt::RefusedRequests;
+pub use faults::RefusedRequests;
 pub use links::Links;
 pub use local::{LocalCluster, LocalError};
 pub use metrics::metrics_table;

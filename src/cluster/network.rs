@@ -176,7 +176,7 @@ impl Transport for Port {
             let listener = self.network.under.bind(host, port).await?;
             self.network.ports.lock().insert(listener.local_addr()?.port(), self.id);
             let gate = self.network.gate(self.id);
-            Ok(Box::new(Door { listener, gate, network: self.network.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(GatedListener { listener, gate, network: self.network.clone() }) as Box<dyn Listener>)
         })
     }
 
@@ -205,13 +205,13 @@ fn all_open<'a>(mut gates: impl Iterator<Item = &'a Arc<Gate>>, context: &Contex
 
 /// A broker's listener.
 #[derive(Debug)]
-struct Door {
+struct GatedListener {
     listener: Box<dyn Listener>,
     gate: Arc<Gate>,
     network: Arc<Network>,
 }
 
-impl Listener for Door {
+impl Listener for GatedListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }

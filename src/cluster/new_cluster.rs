@@ -23,7 +23,7 @@ use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
 use strandline_security::sasl::scram::{Credential, Hash, LEAST_ITERATIONS};
 
-use super::authority::{Authority, Validity, names_of};
+use super::ca::{CertificateAuthority, Validity, names_of};
 
 /// The user of the brokers.
 const BROKER: &str = "broker";
@@ -78,7 +78,7 @@ impl NewFile {
 }
 
 /// The address of a node: its client port, and the next one for controllers.
-struct Place {
+struct NodeAddress {
     host: String,
     port: u16,
 }
@@ -98,13 +98,13 @@ impl NewCluster {
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the folder is not valid UTF-8")?;
         let validity = Validity::days(now, days);
-        let authority = Authority::new("Strandline cluster authority", Some(validity))?;
-        let mut places: Vec<Place> = Vec::new();
+        let authority = CertificateAuthority::new("Strandline cluster authority", Some(validity))?;
+        let mut places: Vec<NodeAddress> = Vec::new();
         for host in hosts {
             let before = places.iter().filter(|place| place.host == *host).count();
             let next = u16::try_from(2 * before).ok().and_then(|offset| port.checked_add(offset));
             let port = next.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
-            places.push(Place { host: host.clone(), port });
+            places.push(NodeAddress { host: host.clone(), port });
         }
         let mut passwords = Vec::new();
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
@@ -117,7 +117,7 @@ impl NewCluster {
             }
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }
-        let join = |port: fn(&Place) -> u16| {
+        let join = |port: fn(&NodeAddress) -> u16| {
             places
                 .iter()
                 .map(|place| format!("{}:{}", bracketed(&place.host), port(place)))
@@ -185,7 +185,7 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-fn settings(id: NodeId, count: usize, place: &Place, path: &str, controllers: &str, password: &Secret) -> String {
+fn settings(id: NodeId, count: usize, place: &NodeAddress, path: &str, controllers: &str, password: &Secret) -> String {
     let (host, client, controller) = (bracketed(&place.host), place.port, place.port + 1);
     let (copies, in_sync, password) = (count.min(3), count.min(3).div_ceil(2), password.reveal());
     format!(
@@ -217,7 +217,7 @@ ssl.keystore.location={path}/keystore.pem
 ssl.truststore.type=PEM
 ssl.truststore.location={path}/ca.pem
 
-# Users may do what access control entries allow, and these may do everything.
+# Users may do what ACLs allow, and these may do everything.
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:{BROKER};User:{ADMIN}
 

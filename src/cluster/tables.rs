@@ -35,9 +35,9 @@ pub async fn log_source(cluster: &LocalCluster, topic: &str) -> Result<LogSource
 }
 
 impl LocalCluster {
-    /// Returns the URL and the options of the object store with the old segments of topics; `None` if no topic may have
+    /// Returns the URL and the options of the object store with the remote segments of topics; `None` if no topic may have
     /// any. The options are the current ones if a broker runs in this process, and otherwise those in the properties.
-    pub fn store_of_old_segments(&self) -> Option<(String, String)> {
+    pub fn store_of_remote_segments(&self) -> Option<(String, String)> {
         let values = match self.running().first() {
             Some(broker) => broker.node().values(),
             None => self.members.first()?.settings.values().ok()?.into(),

@@ -38,11 +38,12 @@ pub const PARTS: &[&str] = &[
 ];
 
 /// The modules whose logger is not named after their crate.
-const RENAMED: [(&str, &str); 5] = [
+const RENAMED: [(&str, &str); 6] = [
     ("strandline_arrow::store::joined", "strandline::tiered::joined"),
     ("strandline_arrow::store", "strandline::tiered::scan"),
     ("strandline_connection", "strandline::client::connection"),
     ("strandline_console::http", "strandline::common::http"),
+    ("strandline_tables::external_catalog", "strandline::broker::tables::outside"),
     ("strandline_tables", "strandline::broker::tables"),
 ];
 

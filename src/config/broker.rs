@@ -69,14 +69,14 @@ keys! {
     /// key.
     SCHEMA_REGISTRY_LISTENER: Option<Text> = "schema.registry.listener", (null), Any, Medium, Honoured;
 
-    /// Where old segments and tables are kept: a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER.
+    /// Where remote segments and tables are kept: a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER.
     /// Only Strandline has this key.
     OBJECT_STORE_URL: Option<Text> = "object.store.url", (null), Any, Medium, Honoured;
     /// The options of the object store: name=value, separated by commas, with the names that polars and the environment
     /// use, such as aws_region. They may change while the broker runs, because keys expire. Only Strandline has this key.
     OBJECT_STORE_OPTIONS: Option<Password> = "object.store.options", (null), Any, Medium, Honoured, ClusterWide;
 
-    /// Whether topics may have old segments in the object store (`remote.storage.enable`). Needs `object.store.url`.
+    /// Whether topics may have remote segments in the object store (`remote.storage.enable`). Needs `object.store.url`.
     REMOTE_LOG_STORAGE_SYSTEM_ENABLE: Bool = "remote.log.storage.system.enable", (false), Any, Medium, Honoured;
     /// How often the broker looks for segments to copy to the object store, or to delete there.
     REMOTE_LOG_MANAGER_TASK_INTERVAL_MS: Ms = "remote.log.manager.task.interval.ms", (30 * SECOND), AtLeast(1), Low, Honoured;
@@ -203,7 +203,7 @@ keys! {
     /// Principals that may do everything, separated by `;`, such as `User:admin;User:broker`. Brokers and controllers
     /// belong here.
     SUPER_USERS: Text = "super.users", (""), Any, Medium, Honoured;
-    /// Whether the authorizer allows an operation on a resource without any access control entry.
+    /// Whether the authorizer allows an operation on a resource without any ACL.
     ALLOW_EVERYONE_IF_NO_ACL_FOUND: Bool = "allow.everyone.if.no.acl.found", (false), Any, Medium, Honoured;
 
     // Defaults of the topics' keys.

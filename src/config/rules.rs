@@ -86,7 +86,7 @@ fn broker_rules(values: &Values) -> Option<String> {
     }
     if values.get(broker::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) && values.get(broker::OBJECT_STORE_URL).is_none() {
         return Some(
-            "remote.log.storage.system.enable is true: set object.store.url to the place for old segments".into(),
+            "remote.log.storage.system.enable is true: set object.store.url to the place for remote segments".into(),
         );
     }
     connections_by_address(values).err().or_else(|| listener::check(values))

@@ -1,4 +1,4 @@
-//! The rules for topics whose old segments are in an object store, and their limits for the part on the brokers' disks.
+//! The rules for topics with tiered storage, and their limits for the part on the brokers' disks.
 
 use std::fmt;
 

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 /// The transport, clock and runtime that a client uses, and the protection of its connections.
 #[derive(Debug, Clone)]
-pub struct Doors {
+pub struct Connector {
     /// Opens connections.
     pub transport: SharedTransport,
     /// The current time, and timers.
@@ -25,7 +25,7 @@ pub struct Doors {
     pub security: Security,
 }
 
-impl Doors {
+impl Connector {
     /// Starts a task of the client.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         // Boxed, because the runtime's code for a task is compiled for each type of future.

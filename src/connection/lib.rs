@@ -35,7 +35,7 @@ use strandline_security::problem;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-pub use connector::Doors;
+pub use connector::Connector;
 pub use error::{ClientError, Result, lost};
 use login::{Renewal, renew};
 use read::{is_other_server, read};
@@ -64,7 +64,7 @@ pub struct Connection {
     versions: OnceLock<Vec<(ApiKey, Versions)>>,
     correlation: AtomicI32,
     options: ConnectionOptions,
-    doors: Doors,
+    connector: Connector,
 }
 
 #[derive(Debug)]
@@ -130,8 +130,8 @@ impl Connection {
     /// # Errors
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
     /// for a broker that does not support ApiVersions.
-    pub async fn dial(doors: &Doors, host: &str, port: u16, options: ConnectionOptions) -> Result<Arc<Connection>> {
-        Connection::dial_watched(doors, host, port, options, &Mutex::default()).await
+    pub async fn dial(connector: &Connector, host: &str, port: u16, options: ConnectionOptions) -> Result<Arc<Connection>> {
+        Connection::dial_watched(connector, host, port, options, &Mutex::default()).await
     }
 
     /// Like [`Connection::dial`]; `stage` says at any time how far the attempt has come.
@@ -139,7 +139,7 @@ impl Connection {
     /// # Errors
     /// The errors of [`Connection::dial`].
     pub async fn dial_watched(
-        doors: &Doors,
+        connector: &Connector,
         host: &str,
         port: u16,
         options: ConnectionOptions,
@@ -148,27 +148,27 @@ impl Connection {
         let address: Arc<str> = format!("{host}:{port}").into();
         let within = options.connect_timeout;
         let mut stream = tokio::select! {
-            stream = doors.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
+            stream = connector.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
                 address: address.clone(),
                 kind: Some(cause.kind()),
                 cause: cause.to_string().into(),
             })?,
-            () = doors.clock.sleep(within) => {
+            () = connector.clock.sleep(within) => {
                 return Err(ClientError::timeout(format!("connecting to {address}"), within));
             }
         };
-        if let Some(tls) = &doors.security.tls {
+        if let Some(tls) = &connector.security.tls {
             *stage.lock() = Stage::Handshaking;
             let within = options.request_timeout;
             stream = tokio::select! {
                 stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
-                () = doors.clock.sleep(within) => {
+                () = connector.clock.sleep(within) => {
                     return Err(ClientError::timeout(format!("the TLS handshake with {address}"), within));
                 }
             };
         }
         *stage.lock() = Stage::Asking;
-        let connection = Connection::open(doors, stream, address, options).await?;
+        let connection = Connection::open(connector, stream, address, options).await?;
         *stage.lock() = Stage::LoggingIn;
         connection.log_in().await?;
         Ok(connection)
@@ -180,7 +180,7 @@ impl Connection {
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], or an error for a broker that does not support
     /// ApiVersions.
     async fn open(
-        doors: &Doors,
+        connector: &Connector,
         stream: BoxStream,
         address: Arc<str>,
         options: ConnectionOptions,
@@ -194,11 +194,11 @@ impl Connection {
             close: Notify::new(),
             cause: Mutex::new(None),
             in_flight: AtomicUsize::new(0),
-            last_used: AtomicU64::new(doors.clock.monotonic().as_millis() as u64),
+            last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
             muted_until: AtomicU64::new(0),
         });
         let (renewals, due) = mpsc::unbounded_channel();
-        doors.spawn(run(shared.clone(), stream, (queue, due), doors.clone(), options.clone()));
+        connector.spawn(run(shared.clone(), stream, (queue, due), connector.clone(), options.clone()));
         let connection = Connection {
             shared,
             outgoing,
@@ -207,7 +207,7 @@ impl Connection {
             versions: OnceLock::new(),
             correlation: AtomicI32::new(0),
             options,
-            doors: doors.clone(),
+            connector: connector.clone(),
         };
         let versions = connection.negotiate().await?;
         let _ = connection.versions.set(versions);
@@ -351,7 +351,7 @@ impl Connection {
     }
 
     async fn reply(&self, api: ApiKey, mut receiver: oneshot::Receiver<Bytes>, timeout: Duration) -> Result<Bytes> {
-        let clock = &self.doors.clock;
+        let clock = &self.connector.clock;
         let began = clock.monotonic();
         let mut left = timeout;
         loop {
@@ -400,7 +400,7 @@ impl Connection {
         let client_id = Some(self.options.client_id.clone());
         let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
         let frame = encode_any_request(&header, request)?;
-        self.shared.touch(&self.doors);
+        self.shared.touch(&self.connector);
         self.enqueue(Outgoing { frame, correlation, reply }, is_login)
     }
 
@@ -420,7 +420,7 @@ impl Connection {
             if let ("throttle_time_ms", Value::I32(millis)) = (field.name, field.value)
                 && *millis > 0
             {
-                let until = self.doors.clock.monotonic() + Duration::from_millis(u64::from(millis.unsigned_abs()));
+                let until = self.connector.clock.monotonic() + Duration::from_millis(u64::from(millis.unsigned_abs()));
                 self.shared.muted_until.fetch_max(until.as_millis() as u64, Ordering::Relaxed);
             }
         });
@@ -466,8 +466,8 @@ impl Shared {
         self.close.notify_one();
     }
 
-    fn touch(&self, doors: &Doors) {
-        self.last_used.store(doors.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+    fn touch(&self, connector: &Connector) {
+        self.last_used.store(connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
     }
 }
 
@@ -495,14 +495,14 @@ async fn run(
     shared: Arc<Shared>,
     stream: BoxStream,
     (queue, due): (mpsc::UnboundedReceiver<Outgoing>, mpsc::UnboundedReceiver<Renewal>),
-    doors: Doors,
+    connector: Connector,
     options: ConnectionOptions,
 ) {
     let waiting = Waiting::default();
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
-        cause = read(reader, &shared, &waiting, &doors) => {
+        cause = read(reader, &shared, &waiting, &connector) => {
             shared.is_cut.store(true, Ordering::Relaxed);
             match problem::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
@@ -510,12 +510,12 @@ async fn run(
                 None => closed(&cause.to_string()),
             }
         }
-        cause = write(writer, &shared, &waiting, queue, &doors) => {
+        cause = write(writer, &shared, &waiting, queue, &connector) => {
             cause.map_or_else(|cause| closed(&cause.to_string()), |()| closed("it was closed"))
         }
-        () = idle(&shared, &doors, options.max_idle) => closed("it was idle for connections.max.idle.ms"),
+        () = idle(&shared, &connector, options.max_idle) => closed("it was idle for connections.max.idle.ms"),
         () = shared.close.notified() => closed("it was closed"),
-        cause = renew(due, &doors) => cause,
+        cause = renew(due, &connector) => cause,
     };
     tracing::debug!(address = %shared.address, %cause, "connection closed");
     shared.fail(cause);
@@ -528,12 +528,12 @@ async fn write(
     shared: &Shared,
     waiting: &Waiting,
     mut queue: mpsc::UnboundedReceiver<Outgoing>,
-    doors: &Doors,
+    connector: &Connector,
 ) -> io::Result<()> {
     while let Some(Outgoing { mut frame, correlation, reply }) = queue.recv().await {
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
         if muted_until > 0 {
-            doors.clock.sleep(Duration::from_millis(muted_until).saturating_sub(doors.clock.monotonic())).await;
+            connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
         }
         if let Some(reply) = reply {
             waiting.lock().push_back((correlation, reply));
@@ -548,14 +548,14 @@ async fn write(
 }
 
 /// Returns when the connection was not used for `max_idle`.
-async fn idle(shared: &Shared, doors: &Doors, max_idle: Option<Duration>) {
+async fn idle(shared: &Shared, connector: &Connector, max_idle: Option<Duration>) {
     let Some(max_idle) = max_idle else { return std::future::pending().await };
     loop {
         let used = Duration::from_millis(shared.last_used.load(Ordering::Relaxed));
-        let left = (used + max_idle).saturating_sub(doors.clock.monotonic());
+        let left = (used + max_idle).saturating_sub(connector.clock.monotonic());
         if left.is_zero() && shared.in_flight.load(Ordering::Relaxed) == 0 {
             return;
         }
-        doors.clock.sleep(left.max(Duration::from_millis(100))).await;
+        connector.clock.sleep(left.max(Duration::from_millis(100))).await;
     }
 }

@@ -13,7 +13,7 @@ use strandline_security::client::Login;
 use tokio::sync::mpsc;
 
 use super::{Connection, Outgoing};
-use crate::{ClientError, Doors, Result};
+use crate::{ClientError, Connector, Result};
 
 /// A login that is due later.
 #[derive(Debug)]
@@ -23,9 +23,9 @@ pub(super) struct Renewal {
 }
 
 /// Logs in again whenever that is due. Returns the error if it fails.
-pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, doors: &Doors) -> ClientError {
+pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, connector: &Connector) -> ClientError {
     while let Some(Renewal { connection, after }) = due.recv().await {
-        doors.clock.sleep(after).await;
+        connector.clock.sleep(after).await;
         let Some(connection) = connection.upgrade() else { break };
         let _held = connection.hold();
         if let Err(error) = connection.log_in().await {
@@ -71,7 +71,7 @@ impl Connection {
 
     /// Logs in, if the client's configuration has a login, and schedules the next login.
     pub(super) async fn log_in(self: &Arc<Self>) -> Result<()> {
-        let Some(login) = &self.doors.security.login else { return Ok(()) };
+        let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login).await?;
         if !lifetime.is_zero() {
             let after = lifetime.mul_f64(rand::random_range(0.85..0.95));
@@ -103,7 +103,7 @@ impl Connection {
             code => return Err(ClientError::kafka(code, context)),
         }
         let (mut exchange, mut message) =
-            login.begin(&self.doors.transport, &self.doors.clock).await.map_err(|error| match error.retriable {
+            login.begin(&self.connector.transport, &self.connector.clock).await.map_err(|error| match error.retriable {
                 true => ClientError::disconnected(self.address(), error.sentence),
                 false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
             })?;

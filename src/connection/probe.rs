@@ -16,7 +16,7 @@ impl Connection {
     /// no login: the broker may require one.
     pub fn may_lack_login(&self) -> bool {
         let is_useless = self.shared.is_cut.load(Ordering::Relaxed) && !self.shared.is_useful.load(Ordering::Relaxed);
-        self.doors.security.login.is_none() && is_useless
+        self.connector.security.login.is_none() && is_useless
     }
 
     /// Checks that the broker requires no login. The connection cannot be used after this.
@@ -35,7 +35,7 @@ impl Connection {
             [several @ .., last] if !several.is_empty() => format!("{} or {last}", several.join(", ")),
             names => names.concat(),
         };
-        let protocol = if self.doors.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
+        let protocol = if self.connector.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
         let sentence = format!(
             "this listener requires a login by {mechanisms}: set security.protocol to {protocol}, sasl.mechanism, and a user \
              with its password or a token"

@@ -9,7 +9,7 @@ use strandline_security::problem;
 use tokio::io::AsyncReadExt;
 
 use super::{Shared, Waiting};
-use crate::Doors;
+use crate::Connector;
 
 /// The largest response that is read: far more than any request here asks for.
 const MAX_RESPONSE: usize = 1 << 30;
@@ -37,7 +37,7 @@ pub(super) async fn read(
     mut reader: impl AsyncReadExt + Unpin,
     shared: &Shared,
     waiting: &Waiting,
-    doors: &Doors,
+    connector: &Connector,
 ) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
     let pool = BufferPool::new(POOL);
@@ -48,7 +48,7 @@ pub(super) async fn read(
             Err(error) => return error,
         };
         is_first = false;
-        shared.touch(doors);
+        shared.touch(connector);
         let Some((expected, reply)) = waiting.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };

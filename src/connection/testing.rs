@@ -21,7 +21,7 @@ use strandline_security::Security;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::Handle;
 
-use super::Doors;
+use super::Connector;
 
 /// The broker's reaction to a request.
 pub enum Answer<T> {
@@ -158,16 +158,16 @@ impl Transport for Way {
 }
 
 /// Returns the broker's transport, and a clock that only the test advances.
-pub fn doors(broker: &Arc<FakeBroker>) -> (Doors, Arc<ManualClock>) {
+pub fn connector(broker: &Arc<FakeBroker>) -> (Connector, Arc<ManualClock>) {
     let clock = broker.clock.clone();
-    let doors = Doors {
+    let connector = Connector {
         transport: Arc::new(Way(broker.clone())),
         clock: clock.clone(),
         runtime: Handle::current(),
         tokens: None,
         security: Security::default(),
     };
-    (doors, clock)
+    (connector, clock)
 }
 
 /// Returns a client's configuration with the broker's address.

@@ -41,7 +41,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
     let admin = console.admin();
     let topics = console.ask(admin.list_topics(true)).await?;
     let view = admin.network().view();
-    let clock = &admin.network().doors().clock;
+    let clock = &admin.network().connector().clock;
     let described = async {
         // Older clusters do not return fenced brokers, and some users may not describe the cluster.
         tokio::select! {

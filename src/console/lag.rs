@@ -69,7 +69,7 @@ pub(super) async fn behind(
     let reading = positions.into_iter().filter_map(|(name, offset)| {
         let newest = newest.get(&name)?.timestamp;
         Some(async move {
-            let clock = &console.admin().network().doors().clock;
+            let clock = &console.admin().network().connector().clock;
             let next = tokio::select! {
                 next = timestamp(console, &name, offset) => next?,
                 () = clock.sleep(SOON) => return None,

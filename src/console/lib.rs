@@ -96,7 +96,7 @@ impl Console {
     async fn ask<T>(&self, asking: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
         tokio::select! {
             answer = asking => Ok(answer?),
-            () = self.admin.network().doors().clock.sleep(PATIENCE) => {
+            () = self.admin.network().connector().clock.sleep(PATIENCE) => {
                 let error = ClientError::timeout("the answer of the cluster", PATIENCE);
                 Err(error.because(self.admin.network().trouble()).into())
             }

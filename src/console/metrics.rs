@@ -108,7 +108,7 @@ async fn add_groups(
         };
         (id, offsets)
     });
-    let late = admin.network().doors().clock.sleep(PATIENCE);
+    let late = admin.network().connector().clock.sleep(PATIENCE);
     let mut answers = stream::iter(asking).buffer_unordered(AT_ONCE).take_until(late).boxed();
     while let Some((id, offsets)) = answers.next().await {
         if let Ok(offsets) = offsets {

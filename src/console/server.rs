@@ -31,19 +31,19 @@ pub struct Served {
 /// # Errors
 /// The address cannot be bound.
 pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) -> io::Result<Served> {
-    let doors = admin.network().doors().clone();
-    let listener = doors.transport.bind(host, port).await?;
+    let connector = admin.network().connector().clone();
+    let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));
     let console = Arc::new(Console { admin, options });
     // Prometheus may know this machine by another name.
     let router = metrics::router(console.clone()).merge(http::only_from_here(pages(console), vec![host.to_owned()]));
     let (end, ending) = oneshot::channel();
-    let serving = http::serve(listener, doors.clock.clone(), router, async move {
+    let serving = http::serve(listener, connector.clock.clone(), router, async move {
         // Dropping the sender ends the server too.
         let _ = ending.await;
     });
-    let task = doors.runtime.spawn(serving);
-    Ok(Served { url, clock: doors.clock, end: Some(end), task })
+    let task = connector.runtime.spawn(serving);
+    Ok(Served { url, clock: connector.clock, end: Some(end), task })
 }
 
 impl Served {

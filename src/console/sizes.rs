@@ -16,7 +16,7 @@ impl Sizes {
     /// Requests the log dirs of all brokers at once.
     pub(super) async fn of(console: &Console) -> Sizes {
         let admin = console.admin();
-        let clock = &admin.network().doors().clock;
+        let clock = &admin.network().connector().clock;
         let brokers: Vec<NodeId> = admin.network().view().brokers.keys().copied().collect();
         let asking = brokers.into_iter().map(|id| async move {
             let dirs = tokio::select! {

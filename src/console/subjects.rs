@@ -18,7 +18,7 @@ const MOST_LINES: usize = 5_000;
 const MOST_PAIRS: usize = 4_000_000;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct Params {
     /// A part of the names, in any case.
     search: Option<String>,
     name: Option<String>,
@@ -50,7 +50,7 @@ impl Console {
                 true => Problem::missing(error.to_string()),
                 false => Problem::failed(error.to_string()),
             }),
-            () = self.admin.network().doors().clock.sleep(PATIENCE) => {
+            () = self.admin.network().connector().clock.sleep(PATIENCE) => {
                 Err(Problem::failed(format!("the schema registry did not answer within {PATIENCE:?}")))
             }
         }
@@ -60,7 +60,7 @@ impl Console {
 /// Answers `GET /api/subjects`; with null if the console has no registry.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Wanted>,
+    Params(wanted): Params<Params>,
     Params(page): Params<Page>,
 ) -> Result<Json<Option<Rows<String>>>, Problem> {
     let Some(registry) = &console.options.registry else { return Ok(Json(None)) };
@@ -74,7 +74,7 @@ pub(super) async fn list(
 /// Answers `GET /api/subject`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Wanted>,
+    Params(wanted): Params<Params>,
 ) -> Result<Json<Version>, Problem> {
     let registry =
         console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;

@@ -19,7 +19,7 @@
 //! | what happens when the disk accepts no writes | `revival` |
 //! | what is forbidden while the image is read | `reading` |
 //!
-//! The quorum's timeouts use the clock of its doors, and tokio's own time inside openraft. A simulation pauses tokio's
+//! The quorum's timeouts use the clock of its connector, and tokio's own time inside openraft. A simulation pauses tokio's
 //! time and passes a clock that follows it. The timestamps in records and snapshots come from another clock.
 //!
 //! This module does not know who proposes a change, or why.
@@ -140,7 +140,7 @@ impl Controller {
         options: ControllerOptions,
         bootstrap: impl FnOnce() -> Vec<MetadataRecord>,
     ) -> Result<Arc<Controller>, ControllerError> {
-        let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, doors, .. } = options;
+        let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } = options;
         let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
         let (journal, mut restored) = storage::in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
         let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
@@ -163,8 +163,8 @@ impl Controller {
             delay: Mutex::default(),
         });
         let state = Arc::new(AppliedState::new(restored));
-        let waits = doors.clock.clone();
-        let network = network.unwrap_or_else(|| Arc::new(Connections::new(doors, timing.request)));
+        let waits = connector.clock.clone();
+        let network = network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request)));
         let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
         let alone = is_first_voter && voters.len() == 1;
         let config = timing.openraft(alone)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use strandline_common::clock::SharedClock;
 use strandline_config::{Values, broker as key};
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 
 use super::error::ControllerError;
 use super::network::QuorumNetwork;
@@ -117,8 +117,8 @@ pub struct ControllerOptions {
     /// Whether it joins the voters if it is not one of the first (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
     /// How to connect to other nodes.
-    pub doors: Doors,
-    /// A network that replaces connections through these doors.
+    pub connector: Connector,
+    /// A network that replaces connections through this connector.
     pub network: Option<Arc<dyn QuorumNetwork>>,
     /// The clock for the timestamps in records and snapshots.
     pub clock: SharedClock,

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::{ManualClock, SystemClock};
 use strandline_common::ids::Uuid;
 use strandline_common::transport::Tcp;
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_log::Handles;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
@@ -138,7 +138,7 @@ fn options(net: &Arc<Net>, node: Voter) -> ControllerOptions {
         voters: Vec::new(),
         bootstrap_servers: Vec::new(),
         wants_vote: false,
-        doors: Doors {
+        connector: Connector {
             transport: Tcp::shared(),
             clock: SystemClock::shared(),
             runtime,

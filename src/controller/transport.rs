@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
@@ -25,7 +25,7 @@ const VERSION: i16 = 0;
 /// The connections to the other controllers.
 #[derive(Debug)]
 pub(super) struct Connections {
-    doors: Doors,
+    connector: Connector,
     timeout: Duration,
     slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Slot>>>,
 }
@@ -35,8 +35,8 @@ struct Slot(Mutex<Option<Arc<Connection>>>);
 
 impl Connections {
     /// A connection is closed if a response takes longer than `timeout`.
-    pub(super) fn new(doors: Doors, timeout: Duration) -> Connections {
-        Connections { doors, timeout, slots: parking_lot::Mutex::default() }
+    pub(super) fn new(connector: Connector, timeout: Duration) -> Connections {
+        Connections { connector, timeout, slots: parking_lot::Mutex::default() }
     }
 
     async fn connection(&self, to: &Voter) -> Result<Arc<Connection>, String> {
@@ -52,7 +52,7 @@ impl Connections {
             request_timeout: self.timeout,
             max_idle: None,
         };
-        let opened = Connection::dial(&self.doors, &to.host, to.port, options).await;
+        let opened = Connection::dial(&self.connector, &to.host, to.port, options).await;
         let opened = opened.map_err(|error| error.to_string())?;
         *slot = Some(opened.clone());
         Ok(opened)

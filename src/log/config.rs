@@ -58,7 +58,7 @@ pub struct LogConfig {
     pub producer_id_expiration_ms: i64,
 }
 
-/// The configuration of a log whose old segments are in the object store. `retention.*` then applies to both parts.
+/// The configuration of a log whose remote segments are in the object store. `retention.*` then applies to both parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tiering {
     /// `local.retention.bytes`: copied segments are deleted from this disk while the local part is larger. `None`: no

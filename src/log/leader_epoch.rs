@@ -11,7 +11,7 @@
 //!
 //! Crash: each batch carries its leader epoch, so the file has no information that the batches lack. It is written
 //! (beside, then renamed) with the first batch of an epoch, and synced when the log is flushed or closed. After a
-//! crash, the epochs behind the recovery point are read again from the batches, which take precedence over the file. A
+//! crash, the epochs after the recovery point are read again from the batches, which take precedence over the file. A
 //! damaged file is rebuilt the same way.
 
 use std::fmt::Write;

@@ -10,7 +10,7 @@
 //! where that batch begins. The index of `base.log` is `base.index`.
 //!
 //! Crash: the file is written when the segment is flushed, rolled or closed. Until then its entries are in memory only.
-//! After a crash, the file may lack entries or end in garbage. Segments behind the recovery point are scanned and their
+//! After a crash, the file may lack entries or end in garbage. Segments after the recovery point are scanned and their
 //! indexes rebuilt; before the recovery point, the indexes are synced. An index that is missing, or not ascending
 //! within its segment, is rebuilt on first use.
 

@@ -1,7 +1,7 @@
 //! Reads a data dir of a stopped broker, Strandline's or Apache Kafka's, without changing it.
 //!
 //! It finds what a broker would serve after opening the data dir. After a clean shutdown, the files are trusted.
-//! Otherwise the segments behind the recovery point are checked batch by batch. Everything after the first bad batch is
+//! Otherwise the segments after the recovery point are checked batch by batch. Everything after the first bad batch is
 //! left out and reported. But nothing is repaired: no byte changes, no file is created, no lock is taken. Missing or
 //! invalid indexes are built in memory. The type system ensures this: the reader only has a [`ReadOnlyFs`]. A log's
 //! records are returned up to its end, including those that a cluster of several brokers had not replicated yet.
@@ -225,11 +225,11 @@ impl Looking<'_> {
             let (segment, checked) = self.checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             if let Some(bad) = checked.bad {
-                let behind = files.len() - index - 1;
+                let after = files.len() - index - 1;
                 self.report.truncated_at = Some(checked.next);
                 self.report.dropped_bytes += size - checked.good;
                 self.note(format!(
-                    "{} is valid up to byte {} of {size}, offset {}: {bad}; the rest and {behind} later segments are \
+                    "{} is valid up to byte {} of {size}, offset {}: {bad}; the rest and {after} later segments are \
                      left out",
                     path.display(),
                     checked.good,

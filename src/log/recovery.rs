@@ -1,7 +1,7 @@
 //! Opening a log: checks and repairs the files that the last broker left.
 //!
 //! After a clean shutdown the files are trusted, and little is read: names, the last index entry and the batches after
-//! it. Otherwise the segments that reach behind the recovery point are scanned, and each batch's length and CRC is
+//! it. Otherwise the segments that reach past the recovery point are scanned, and each batch's length and CRC is
 //! checked. At the first bad batch the log is truncated, and everything after it is dropped. The indexes of scanned
 //! segments are rebuilt. The producer state is restored from the last snapshot and the batches after it, and the leader
 //! epochs from their file and the batches.

@@ -67,7 +67,7 @@ pub(crate) struct Segment {
     unsynced_name: AtomicBool,
     /// Whether the segment contains markers of aborted transactions, and so has an index of them.
     has_aborted: AtomicBool,
-    /// Whether the file may have space behind its end.
+    /// Whether the file may have space after its end.
     has_space: AtomicBool,
     /// Whether an earlier broker wrote the segment and this one did not scan it.
     trusted: bool,
@@ -428,13 +428,13 @@ impl Segment {
         self.has_aborted.store(true, Ordering::Release);
     }
 
-    /// Records that the file may have space behind its end.
+    /// Records that the file may have space after its end.
     pub(crate) fn has_space(&self) {
         self.has_space.store(true, Ordering::Release);
     }
 
     /// Closes the segment for appends: adds the last entry to the time index, and frees the memory of the indexes and the
-    /// space behind the end.
+    /// space after the end.
     pub(crate) fn seal(&self, durability: Durability) -> io::Result<()> {
         if self.has_space.swap(false, Ordering::AcqRel) {
             self.cut_tail()?;

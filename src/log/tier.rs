@@ -1,4 +1,4 @@
-//! The part of a log that is in an object store: what can be copied next, and how a log begins behind what was copied.
+//! The part of a log that is in an object store: what can be copied next, and how a log begins after what was copied.
 //!
 //! ```text
 //!   log start         local start          copied to              log end
@@ -191,7 +191,7 @@ impl Log {
         })
     }
 
-    /// Removes all records, and continues behind those in the object store.
+    /// Removes all records, and continues after those in the object store.
     ///
     /// # Errors
     /// If it fails, the log accepts no more writes and must be reopened.

@@ -9,7 +9,7 @@
 //! The last offset is that of the abort marker. The last stable offset is its value after the marker was appended.
 //! Entries are ordered by last offset. A segment without an aborted transaction has no file.
 //!
-//! Crash: an entry is written with its marker. Behind the recovery point, the file is rebuilt from the markers.
+//! Crash: an entry is written with its marker. After the recovery point, the file is rebuilt from the markers.
 
 use std::io::IoSlice;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The metadata of a copy of a cluster: the same topics, configs, users and rights, on brokers that have never registered.
+//! The metadata of a copy of a cluster: the same topics, configs, users and permissions, on brokers that have never registered.
 //!
 //! All replicas of a partition are equal in a copy, so all of them are in sync. Reassignments are complete.
 

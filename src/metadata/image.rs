@@ -545,7 +545,7 @@ impl Image {
     }
 }
 
-/// Returns whether a record of a later version is the access control entry with this id.
+/// Returns whether a record of a later version is the ACL with this id.
 fn is_entry(other: &Foreign, id: Uuid) -> bool {
     let record = (other.key == 18).then(|| MetadataRecord::decode(other.value.clone()));
     matches!(record, Some(Ok(MetadataRecord::AccessControlEntry(entry))) if entry.id == id)

@@ -9,7 +9,7 @@
 //! because Kafka defines none.
 
 use super::api::ApiKey;
-use super::primitives::{DecodeError, DecodeProblem, Decoder, EncodeError, Encoder, Place, Str};
+use super::primitives::{DecodeError, DecodeProblem, Decoder, EncodeError, Encoder, FieldPath, Str};
 
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq)]
@@ -31,17 +31,17 @@ impl RequestHeader {
     /// [`DecodeProblem::UnknownApi`] for an API that is not served. The format of its header is not known, so the rest
     /// cannot be read, and the connection must be closed.
     pub fn decode(decoder: &mut Decoder) -> Result<RequestHeader, DecodeError> {
-        decoder.at(&Place { message: "RequestHeader", field: "api_key" });
+        decoder.at(&FieldPath { message: "RequestHeader", field: "api_key" });
         let key = decoder.i16()?;
         let api_key = ApiKey::from_i16(key).ok_or_else(|| decoder.error(DecodeProblem::UnknownApi(key)))?;
-        decoder.at(&Place { message: "RequestHeader", field: "api_version" });
+        decoder.at(&FieldPath { message: "RequestHeader", field: "api_version" });
         let api_version = decoder.i16()?;
-        decoder.at(&Place { message: "RequestHeader", field: "correlation_id" });
+        decoder.at(&FieldPath { message: "RequestHeader", field: "correlation_id" });
         let correlation_id = decoder.i32()?;
-        decoder.at(&Place { message: "RequestHeader", field: "client_id" });
+        decoder.at(&FieldPath { message: "RequestHeader", field: "client_id" });
         let client_id = decoder.nullable_string(false)?;
         if api_key.request_header_version(api_version) >= 2 {
-            decoder.at(&Place { message: "RequestHeader", field: "tagged_fields" });
+            decoder.at(&FieldPath { message: "RequestHeader", field: "tagged_fields" });
             decoder.skip_tagged_fields()?;
         }
         Ok(RequestHeader { api_key, api_version, correlation_id, client_id })
@@ -52,7 +52,7 @@ impl RequestHeader {
         encoder.i16(self.api_key as i16);
         encoder.i16(self.api_version);
         encoder.i32(self.correlation_id);
-        encoder.at(&Place { message: "RequestHeader", field: "client_id" });
+        encoder.at(&FieldPath { message: "RequestHeader", field: "client_id" });
         encoder.nullable_string(self.client_id.as_deref(), false)?;
         if self.api_key.request_header_version(self.api_version) >= 2 {
             encoder.uvarint(0);
@@ -71,10 +71,10 @@ pub struct ResponseHeader {
 impl ResponseHeader {
     /// Reads the header of a response of `api` in `version`.
     pub fn decode(decoder: &mut Decoder, api: ApiKey, version: i16) -> Result<ResponseHeader, DecodeError> {
-        decoder.at(&Place { message: "ResponseHeader", field: "correlation_id" });
+        decoder.at(&FieldPath { message: "ResponseHeader", field: "correlation_id" });
         let correlation_id = decoder.i32()?;
         if api.response_header_version(version) >= 1 {
-            decoder.at(&Place { message: "ResponseHeader", field: "tagged_fields" });
+            decoder.at(&FieldPath { message: "ResponseHeader", field: "tagged_fields" });
             decoder.skip_tagged_fields()?;
         }
         Ok(ResponseHeader { correlation_id })

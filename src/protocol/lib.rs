@@ -9,7 +9,7 @@
 //! | code that treats all messages alike | [`fields`], [`refusal`] |
 //! | the headers before a message in a frame | [`headers`], [`frame`] |
 //! | the meaning of error codes | [`error`] |
-//! | access control entries and their numbers | [`acl`] |
+//! | ACLs and their numbers | [`acl`] |
 //!
 //! Decoding copies nothing: a string or a sequence of records is a slice of its frame. Encoding copies only small
 //! values. Records are spliced between the bytes around them. Each length in a frame is checked against the available

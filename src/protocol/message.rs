@@ -44,7 +44,7 @@ use bytes::Bytes;
 use super::api::ApiKey;
 use super::fields::Fields;
 use super::primitives::{
-    DecodeError, DecodeProblem, Decoder, EncodeError, EncodeProblem, Encoder, Place, Version, Versions, Wire,
+    DecodeError, DecodeProblem, Decoder, EncodeError, EncodeProblem, Encoder, FieldPath, Version, Versions, Wire,
 };
 
 /// A message with its own versions: a request, a response, or a record's key or value.
@@ -56,7 +56,7 @@ pub trait Message: Wire + Fields + Clone + PartialEq + std::fmt::Debug + Send {
     /// Its flexible versions.
     const FLEXIBLE: Versions;
     /// The message itself, for errors before the first field.
-    const PLACE: &'static Place;
+    const PLACE: &'static FieldPath;
 
     /// Returns the format of `version`.
     fn version(version: i16) -> Version {
@@ -218,13 +218,13 @@ macro_rules! message {
                 decoder: &mut $crate::primitives::Decoder,
                 version: $crate::primitives::Version,
             ) -> Result<Self, $crate::primitives::DecodeError> {
-                use $crate::{default_of, if_tagged, is_given, place, versions};
+                use $crate::{default_of, if_tagged, is_given, field_path, versions};
                 use $crate::primitives::Wire;
                 $(
                     let mut $field: $type = if !is_given!($($($tag)?)?)
                         && const { versions!($($($carried)+)?) }.contains(version.number)
                     {
-                        decoder.at(place!($name, $field));
+                        decoder.at(field_path!($name, $field));
                         let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
                         Wire::read_field(decoder, version, nullable)?
                     } else {
@@ -232,11 +232,11 @@ macro_rules! message {
                     };
                 )*
                 if version.flexible {
-                    decoder.at(place!($name, tagged_fields));
+                    decoder.at(field_path!($name, tagged_fields));
                     decoder.tagged_fields(&mut |decoder, tag| {
                         $(if_tagged! { ($($($tag)?)?) {
                             if tag == TAG && const { versions!($($($carried)+)?) }.contains(version.number) {
-                                decoder.at(place!($name, $field));
+                                decoder.at(field_path!($name, $field));
                                 let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
                                 $field = Wire::read_field(decoder, version, nullable)?;
                                 return Ok(true);
@@ -253,18 +253,18 @@ macro_rules! message {
                 encoder: &mut $crate::primitives::Encoder,
                 version: $crate::primitives::Version,
             ) -> Result<(), $crate::primitives::EncodeError> {
-                use $crate::{default_of, if_tagged, is_given, place, versions};
+                use $crate::{default_of, if_tagged, is_given, field_path, versions};
                 use $crate::primitives::{EncodeProblem, Tags, Wire};
                 $(
                     if !const { versions!($($($carried)+)?) }.contains(version.number) {
                         if !is_given!($($(ignorable $($ignorable)?)?)?)
                             && self.$field != default_of!($type $(, $default)?)
                         {
-                            encoder.at(place!($name, $field));
+                            encoder.at(field_path!($name, $field));
                             return Err(encoder.error(EncodeProblem::NotInVersion(version.number)));
                         }
                     } else if !is_given!($($($tag)?)?) {
-                        encoder.at(place!($name, $field));
+                        encoder.at(field_path!($name, $field));
                         let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
                         Wire::write_field(&self.$field, encoder, version, nullable)?;
                     }
@@ -275,7 +275,7 @@ macro_rules! message {
                         if const { versions!($($($carried)+)?) }.contains(version.number)
                             && self.$field != default_of!($type $(, $default)?)
                         {
-                            tags.put(place!($name, $field), TAG, &self.$field, version)?;
+                            tags.put(field_path!($name, $field), TAG, &self.$field, version)?;
                         }
                     } })*
                     tags.finish(encoder);
@@ -354,8 +354,8 @@ macro_rules! message_kind {
                 $crate::api::ApiKey::$api.spec().served;
             const FLEXIBLE: $crate::primitives::Versions =
                 $crate::api::ApiKey::$api.spec().flexible;
-            const PLACE: &'static $crate::primitives::Place =
-                $crate::place!($name, start);
+            const PLACE: &'static $crate::primitives::FieldPath =
+                $crate::field_path!($name, start);
         }
     };
     ($name:ident: versions $only:literal $(, flexible $($flexible:tt)+)?) => {
@@ -377,8 +377,8 @@ macro_rules! message_kind {
                 $crate::versions!($($versions)+);
             const FLEXIBLE: $crate::primitives::Versions =
                 $crate::versions!($($flexible)+);
-            const PLACE: &'static $crate::primitives::Place =
-                $crate::place!($name, start);
+            const PLACE: &'static $crate::primitives::FieldPath =
+                $crate::field_path!($name, start);
         }
     };
 }
@@ -454,9 +454,9 @@ macro_rules! if_tagged {
 /// The name of a field, for errors.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! place {
+macro_rules! field_path {
     ($message:ident, $field:ident) => {
-        &$crate::primitives::Place { message: stringify!($message), field: stringify!($field) }
+        &$crate::primitives::FieldPath { message: stringify!($message), field: stringify!($field) }
     };
 }
 

@@ -27,7 +27,7 @@ fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a 
     }
 }
 
-/// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the authority in a
+/// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the CA in a
 /// file, which is in the cluster's data dir.
 pub(super) fn registry_config<'py>(
     py: Python<'py>,

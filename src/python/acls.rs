@@ -1,4 +1,4 @@
-//! Access control entries: the calls of the admin client, and the named tuple `Acl` of `types.py`.
+//! ACLs: the calls of the admin client, and the named tuple `Acl` of `types.py`.
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -12,7 +12,7 @@ use strandline::protocol::acl::{Acl, AclFilter, NameFilter};
 faces! {
     AdminState
     waits {
-        /// Create access control entries. An entry that exists already is not an error.
+        /// Create ACLs. An entry that exists already is not an error.
         ///
         /// Parameters
         /// ----------
@@ -28,7 +28,7 @@ faces! {
             Ok(Call::new(async move { done(admin.create_acls(&acls).await) }, nothing))
         }
 
-        /// List access control entries.
+        /// List ACLs.
         ///
         /// Parameters
         /// ----------
@@ -67,7 +67,7 @@ faces! {
             }))
         }
 
-        /// Delete access control entries and return them.
+        /// Delete ACLs and return them.
         ///
         /// Parameters
         /// ----------

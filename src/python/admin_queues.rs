@@ -57,9 +57,9 @@ faces! {
             let (source, id) = (self.source()?, redrive::progress_group(&group));
             let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, Scope::Consumer, None, None, &own)?;
-            let mut consumer = Consumer::new(source.doors()?, &values).map_err(errors::client)?;
+            let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
             let values = source.values(py, Scope::Producer, None, None, &redrive::PRODUCER)?;
-            let producer = Producer::new(source.doors()?, &values).map_err(errors::client)?;
+            let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
             let admin = source.asker()?;
             let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
             Ok(Call::new(sending, |py, done| Ok(types::tuple(py, "Redriven", (done.sent, done.skipped))?.unbind())))

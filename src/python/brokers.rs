@@ -67,7 +67,7 @@ impl Brokers {
                 own.push(("schema.registry.basic.auth.user.info".to_owned(), login));
             }
         }
-        if let Some((url, options)) = self.local.store_of_old_segments() {
+        if let Some((url, options)) = self.local.store_of_remote_segments() {
             own.extend(store_logs::client_keys(&url, store_logs::options(&options)?)?);
         }
         Source::new(py, self.local.bootstrap_servers(), own, Some(self.clone()), None)

@@ -18,7 +18,7 @@ use super::call::{Call, nothing};
 use super::clients::creates_clients;
 use super::cluster::CLOSE_CLIENTS;
 use super::console::Console;
-use super::consumer::{AsyncConsumer, Consumer, Wanted};
+use super::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use super::coroutine::Coroutine;
 use super::producer::{AsyncProducer, Producer};
 use super::runtime::Home;
@@ -48,9 +48,9 @@ pub(crate) struct Client {
 ///     `basic.auth.user.info`, `bearer.auth.token`, `ssl.ca.location`, ... Without `ssl` keys of its own, it has those of
 ///     the Kafka client. By default the `schema.registry.url` in `config`.
 /// store : str, path-like or dict, optional
-///     The object store of the brokers (`object.store.url`), from which scans read old records of tiered topics
+///     The object store of the brokers (`object.store.url`), from which scans read remote records of tiered topics
 ///     themselves: `"s3://BUCKET/FOLDER"`; or a dict with the `url` and options such as `aws_endpoint`. Those in the
-///     environment apply too. By default, old records come through the brokers.
+///     environment apply too. By default, remote records come through the brokers.
 /// config : dict or path-like, optional
 ///     The settings of the client by Kafka's names, or the path of a properties file with them. Settings for other
 ///     programs have no effect, and a warning names them.

@@ -168,7 +168,7 @@ macro_rules! creates_clients {
                 Consumer::make(
                     py,
                     self.source()?,
-                    Wanted { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
+                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
                 )
             }
 
@@ -205,7 +205,7 @@ macro_rules! creates_clients {
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let start = auto_offset_reset;
-                let wanted = queue::Wanted {
+                let wanted = queue::QueueSpec {
                     topics,
                     group_id,
                     start,
@@ -235,7 +235,7 @@ macro_rules! creates_clients {
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let start = auto_offset_reset;
-                let wanted = queue::Wanted {
+                let wanted = queue::QueueSpec {
                     topics,
                     group_id,
                     start,
@@ -320,7 +320,7 @@ macro_rules! creates_clients {
                 AsyncConsumer::make(
                     py,
                     self.source()?,
-                    Wanted { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
+                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
                 )
             }
 

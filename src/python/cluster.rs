@@ -27,7 +27,7 @@ use super::call::Call;
 use super::clients::creates_clients;
 use super::clock::{Clock, Time};
 use super::console::Console;
-use super::consumer::{AsyncConsumer, Consumer, Wanted};
+use super::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use super::coroutine::Coroutine;
 use super::disk::Disk;
 use super::producer::{AsyncProducer, Producer};

@@ -64,7 +64,7 @@ impl Console {
         let port: u16 = port.parse().map_err(|_| wrong())?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let values = source.values(py, Scope::Admin, None, None, &[TIMEOUT])?;
-        let admin = Admin::new(source.doors()?, &values).map_err(errors::client)?;
+        let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;
         let control = source.brokers().map(|brokers| {
             let clock = match brokers.time() {
                 Time::System => None,

@@ -1,4 +1,4 @@
-//! The data dir of a stopped broker, of Strandline or Apache Kafka, or the old segments of a cluster in an object store:
+//! The data dir of a stopped broker, of Strandline or Apache Kafka, or the remote segments of a cluster in an object store:
 //! their topics can be read without a broker.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use strandline::tiered::topics::{StoredTopics, is_store};
 use super::runtime::{self, Home};
 use super::scan::{Origin, ScanArguments};
 use super::scannable::scannable;
-use super::store_logs::{self, StorePlace};
+use super::store_logs::{self, StoreLocation};
 use super::topic::{bytes, grouped};
 use super::{errors, scan};
 
@@ -55,7 +55,7 @@ pub(super) fn schemas(py: Python<'_>, dir: &Path, form: Form) -> PyResult<Arc<Va
     }
 }
 
-/// Open the data dir of a stopped broker, or an object store with old segments, to read topics as tables without a
+/// Open the data dir of a stopped broker, or an object store with remote segments, to read topics as tables without a
 /// broker.
 ///
 /// The data dir may be from this package or from Apache Kafka, closed cleanly or killed. After a kill the log is read
@@ -111,7 +111,7 @@ pub(super) fn open_log(
     if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
         // Another process may have another working directory.
         let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
-        let place = StorePlace { url, options, cluster_id };
+        let place = StoreLocation { url, options, cluster_id };
         let topics = place.list(py)?;
         return Ok(DataDir { inner: Home::new("object store", Arc::new(Logs::Store(topics, place))) });
     }
@@ -135,10 +135,10 @@ pub(super) fn open_log(
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
     Dir(ReadOnlyDir, Option<Arc<TempDir>>),
-    Store(StoredTopics, StorePlace),
+    Store(StoredTopics, StoreLocation),
 }
 
-/// The data dir of a stopped broker, or an object store with old segments; created by `open_log`.
+/// The data dir of a stopped broker, or an object store with remote segments; created by `open_log`.
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct DataDir {
     inner: Home<Arc<Logs>>,
@@ -238,7 +238,7 @@ impl DataDir {
 enum TopicLogs {
     /// With what is left out, and the data dir.
     Dir(LogSource, Vec<String>, PathBuf),
-    Store(StoreSource, StorePlace),
+    Store(StoreSource, StoreLocation),
 }
 
 /// A topic in the data dir of a stopped broker, or in an object store; created by `DataDir.topic`.

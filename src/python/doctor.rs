@@ -15,9 +15,9 @@ use super::types;
 
 /// Returns the examination of a cluster, and of this topic and group.
 pub(super) fn examination(source: &Arc<Source>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
-    let (doors, admin) = (source.doors()?, source.asker()?);
+    let (connector, admin) = (source.connector()?, source.asker()?);
     let question = Question { topics: topic.into_iter().collect(), group, reader: None };
-    let examining = async move { examine(&doors, admin.network().config(), &question).await };
+    let examining = async move { examine(&connector, admin.network().config(), &question).await };
     Ok(Call::raw(examining, |py, report| {
         let findings = list(py, &report.findings, |finding| {
             types::tuple(py, "Finding", (finding.severity.name(), finding.code.name(), &finding.text))

@@ -49,7 +49,7 @@ fn temporary_beside(data_dir: &Path) -> PyResult<TempDir> {
 impl Cluster {
     /// Start an independent copy of this cluster, with everything that it has at this moment.
     ///
-    /// The copy has all records, groups with their offsets, transactions, users, rights and configs. It can be changed
+    /// The copy has all records, groups with their offsets, transactions, users, permissions and configs. It can be changed
     /// without an effect on this cluster, and the reverse. It shares the files of closed segments, which never change, so
     /// it takes milliseconds and little space for any amount of data. Clients can go on writing meanwhile; the copy is as
     /// of one moment through all partitions.
@@ -64,7 +64,7 @@ impl Cluster {
     ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
     ///     what the copy has written to the object store.
     /// topics : list of str, optional
-    ///     The topics to copy; by default all. Groups, users and rights are always copied.
+    ///     The topics to copy; by default all. Groups, users and permissions are always copied.
     ///
     /// Returns
     /// -------

@@ -23,7 +23,7 @@
 //! | `scannable` | the method `scan`, for `topic` and `data_dir` |
 //! | `stream` | a followed topic: the native part of `strandline/stream.py` |
 //! | `queue` | the jobs of a share group: the native part of `strandline/queue.py` |
-//! | `travel` | the state of a scan that is sent to another process |
+//! | `pickling` | the state of a scan that is sent to another process |
 //! | `table`, `batches` | a table as records: `Producer.send_table`, and how its batches are read |
 //! | `transaction` | the transactions of a producer |
 //! | `access` | how other clients connect to a cluster |
@@ -34,7 +34,7 @@
 //! | `awaitable`, `coroutine` | how an event loop awaits what runs on the runtime |
 //! | `call` | methods that are defined once for both the blocking and the asyncio class |
 //! | `doctor` | why a client reads or writes nothing |
-//! | `admin_offsets`, `admin_queues`, `acls`, `users`, `delegation_tokens` | the calls of `admin` on offsets, queues, access control entries, users with their quotas, and delegation tokens |
+//! | `admin_offsets`, `admin_queues`, `acls`, `users`, `delegation_tokens` | the calls of `admin` on offsets, queues, ACLs, users with their quotas, and delegation tokens |
 //! | `described`, `new_topics` | the results of `admin`, and how it creates topics |
 //! | `types` | the named tuples of `strandline/types.py` |
 
@@ -88,7 +88,7 @@ mod table;
 mod tokens;
 mod topic;
 mod transaction;
-mod travel;
+mod pickling;
 mod types;
 mod users;
 

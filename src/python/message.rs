@@ -25,7 +25,7 @@ use super::runtime::Home;
 use super::{convert, errors, objects, runtime, source};
 
 /// The position of a record in its batch's body.
-struct Place {
+struct Position {
     offset: Offset,
     timestamp: Timestamp,
     key: Span,
@@ -33,10 +33,10 @@ struct Place {
     headers: Vec<(Span, Span)>,
 }
 
-impl Place {
+impl Position {
     #[inline]
-    fn of(body: &[u8], record: &RecordView<'_>) -> Place {
-        Place {
+    fn of(body: &[u8], record: &RecordView<'_>) -> Position {
+        Position {
             offset: record.offset,
             timestamp: record.timestamp,
             key: Span::of(body, record.key),
@@ -99,7 +99,7 @@ pub(crate) struct MessageBatch {
     leader_epoch: LeaderEpoch,
     next_offset: Offset,
     body: Home<Bytes>,
-    places: Vec<Place>,
+    places: Vec<Position>,
     /// The registry with the schemas of the values, if the client has one.
     registry: Option<Arc<RegistryClient>>,
 }
@@ -109,7 +109,7 @@ impl MessageBatch {
     pub(crate) fn read(batch: &FetchedBatch, registry: Option<Arc<RegistryClient>>) -> MessageBatch {
         let body = batch.body();
         let mut places = Vec::with_capacity(batch.len());
-        places.extend(batch.records().map(|record| Place::of(body, &record)));
+        places.extend(batch.records().map(|record| Position::of(body, &record)));
         MessageBatch {
             partition: batch.partition().clone(),
             leader_epoch: batch.leader_epoch(),
@@ -184,7 +184,7 @@ impl Message {
         Message { batch: batch.clone(), index: index as u32 }
     }
 
-    fn place(&self) -> &Place {
+    fn place(&self) -> &Position {
         // Created only for an existing index, and batches never shrink.
         &self.batch.places[self.index as usize]
     }
@@ -235,7 +235,7 @@ impl Message {
             leader_epoch: leader_epoch.unwrap_or(-1),
             next_offset: offset.saturating_add(1),
             body: Home::new("message", body.0.into()),
-            places: vec![Place { offset, timestamp, key, value, headers }],
+            places: vec![Position { offset, timestamp, key, value, headers }],
             registry: None,
         };
         Ok(Message { batch: Arc::new(batch), index: 0 })

@@ -156,7 +156,7 @@ impl Shared {
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Shared> {
         let values = source.values(py, Scope::Producer, config, keywords, &[])?;
-        let sender = Sender::new(source.doors()?, &values).map_err(errors::client)?;
+        let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::new(false));
         let inner = Arc::new(Inner { line: RecordQueue::new(sender), closed, closing, source: source.clone() });
         source.register(&inner)?;

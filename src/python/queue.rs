@@ -30,7 +30,7 @@ use super::{convert, errors};
 const CLOSE: Duration = Duration::from_secs(30);
 
 /// The options of a new queue.
-pub(crate) struct Wanted<'a, 'py> {
+pub(crate) struct QueueSpec<'a, 'py> {
     pub(crate) topics: Vec<String>,
     pub(crate) group_id: &'a str,
     pub(crate) start: Option<String>,
@@ -44,7 +44,7 @@ pub(crate) fn make<'py>(
     py: Python<'py>,
     source: &Arc<Source>,
     class: &str,
-    wanted: Wanted<'_, 'py>,
+    wanted: QueueSpec<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     if wanted.topics.is_empty() || wanted.group_id.is_empty() {
         return Err(PyValueError::new_err(
@@ -54,7 +54,7 @@ pub(crate) fn make<'py>(
     let values = source.values(py, Scope::Client, wanted.config, wanted.keywords, &[])?;
     let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
-    let queue = Queue::new(source.doors()?, &values, config).map_err(errors::client)?;
+    let queue = Queue::new(source.connector()?, &values, config).map_err(errors::client)?;
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false) });
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
@@ -269,12 +269,12 @@ impl NativeQueue {
 
     /// Return an iterator that accepts each job at the next turn.
     fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
-        NativeJobs { queue: slf.clone().unbind(), place: Place::default() }
+        NativeJobs { queue: slf.clone().unbind(), place: LoopEntry::default() }
     }
 
     /// Like `jobs`, for asyncio.
     fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncJobs {
-        NativeAsyncJobs { queue: slf.clone().unbind(), place: Place::default() }
+        NativeAsyncJobs { queue: slf.clone().unbind(), place: LoopEntry::default() }
     }
 
     /// Create a producer for dead letters.
@@ -531,22 +531,22 @@ impl Drop for Loop {
 /// An iterator's part in a loop. A `for` over an iterator that the program keeps gets another one for the same loop, because
 /// only the drop of an iterator shows that the body has raised.
 #[derive(Default)]
-struct Place {
+struct LoopEntry {
     of: Arc<Loop>,
     is_shared: bool,
 }
 
-impl Place {
+impl LoopEntry {
     fn current(&self) -> &Current {
         &self.of.0
     }
 
-    fn share(&self) -> Place {
-        Place { of: self.of.clone(), is_shared: true }
+    fn share(&self) -> LoopEntry {
+        LoopEntry { of: self.of.clone(), is_shared: true }
     }
 }
 
-impl Drop for Place {
+impl Drop for LoopEntry {
     fn drop(&mut self) {
         if self.is_shared && Python::try_attach(has_raised).unwrap_or(false) {
             self.current().end();
@@ -584,7 +584,7 @@ fn after_loop(py: Python<'_>) -> Decision {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub(crate) struct NativeJobs {
     queue: Py<NativeQueue>,
-    place: Place,
+    place: LoopEntry,
 }
 
 #[pymethods]
@@ -605,7 +605,7 @@ impl NativeJobs {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub(crate) struct NativeAsyncJobs {
     queue: Py<NativeQueue>,
-    place: Place,
+    place: LoopEntry,
 }
 
 #[pymethods]

@@ -30,8 +30,8 @@ use strandline::protocol::ErrorCode;
 use super::batches::{NativeBatches, Warning};
 use super::runtime::{self, Home};
 use super::source::{self, Source};
-use super::store_logs::{self, StorePlace};
-use super::travel::{self, Place};
+use super::store_logs::{self, StoreLocation};
+use super::pickling::{self, Location};
 use super::{convert, data_dir, errors};
 
 /// Arrow's names for the contents of capsules.
@@ -46,7 +46,7 @@ pub(crate) enum Origin<'a> {
     /// In the logs of this data dir, which no broker has open.
     Logs(&'a LogSource, &'a Path),
     /// In this object store.
-    Store(&'a StoreSource, &'a StorePlace),
+    Store(&'a StoreSource, &'a StoreLocation),
 }
 
 impl Origin<'_> {
@@ -64,13 +64,13 @@ impl Origin<'_> {
     }
 
     /// Returns how another process finds the topic.
-    fn place(&self) -> Place {
+    fn place(&self) -> Location {
         match self {
             Origin::Cluster(source) => {
-                Place::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
+                Location::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
             }
-            Origin::Logs(_, dir) => Place::DataDir((*dir).to_owned()),
-            Origin::Store(_, place) => Place::Store((*place).clone()),
+            Origin::Logs(_, dir) => Location::DataDir((*dir).to_owned()),
+            Origin::Store(_, place) => Location::Store((*place).clone()),
         }
     }
 }
@@ -221,7 +221,7 @@ fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
 }
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
-/// requests, and requests to the object store for old records.
+/// requests, and requests to the object store for remote records.
 fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
     let source = match origin {
         Origin::Cluster(source) => source,
@@ -359,7 +359,7 @@ pub(crate) struct NativeScan {
     /// Whether the user left the layout of bytes to `auto`.
     auto: bool,
     /// How another process finds the topic.
-    place: Place,
+    place: Location,
 }
 
 impl NativeScan {
@@ -486,13 +486,13 @@ impl NativeScan {
 
     /// Return everything that another process needs for the same scan, as plain values.
     fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        travel::write(py, &self.place, self.scan.get()?, self.auto)
+        pickling::write(py, &self.place, self.scan.get()?, self.auto)
     }
 
     /// Restore a scan from the result of `state`.
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
-        let (scan, place, auto) = travel::read(py, state)?;
+        let (scan, place, auto) = pickling::read(py, state)?;
         Ok(NativeScan { scan: Home::new("scan", scan), auto, place })
     }
 }

@@ -135,7 +135,7 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
 impl Cluster {
     /// Write a snapshot of this cluster, as of one moment during this call.
     ///
-    /// It has what `fork` copies: records, groups, transactions, users, rights and configs. Read it with `open_log`, and
+    /// It has what `fork` copies: records, groups, transactions, users, permissions and configs. Read it with `open_log`, and
     /// start a cluster from it with `Cluster(from_snapshot=...)`. Clients can go on writing meanwhile. Records that are only
     /// in the object store are downloaded, so the snapshot does not depend on the store.
     ///
@@ -173,7 +173,7 @@ impl Client {
     /// Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
     ///
     /// It has the records with their offsets, timestamps and headers, the configs of the topics, the offsets and configs
-    /// of all kinds of groups, and the access control entries, quotas and users that this client may read. No cluster
+    /// of all kinds of groups, and the ACLs, quotas and users that this client may read. No cluster
     /// returns passwords, so these users cannot log in until the new cluster sets new ones. A slice of production becomes
     /// the fixture of a test: `Cluster(from_snapshot=...)`.
     ///

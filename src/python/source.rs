@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use strandline::arrow::LogSource;
-use strandline::client::Doors;
+use strandline::client::Connector;
 use strandline::client::admin::Admin;
 use strandline::cluster::log_source;
 use strandline::common::clock::{SharedClock, SystemClock};
@@ -45,7 +45,7 @@ pub(crate) struct Source {
     tokens: Option<Arc<Provider>>,
     /// The client of the schema registry, if one is configured.
     registry: Option<Arc<RegistryClient>>,
-    /// The object store with old records of the topics, if it is known.
+    /// The object store with remote records of the topics, if it is known.
     store: Option<Files>,
 }
 
@@ -69,7 +69,7 @@ impl Source {
         let (values, notices) = values(Scope::Admin)?;
         warn(py, &notices)?;
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
-        let admin = Admin::new(doors(&clock, &tokens)?, &values).map_err(errors::client)?;
+        let admin = Admin::new(connector(&clock, &tokens)?, &values).map_err(errors::client)?;
         let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry =
@@ -136,7 +136,7 @@ impl Source {
         self.registry.as_ref()
     }
 
-    /// Returns the object store with old records of the topics, if it is known. If the brokers run in this process, it has
+    /// Returns the object store with remote records of the topics, if it is known. If the brokers run in this process, it has
     /// their current keys.
     pub(crate) fn store(&self) -> PyResult<Option<&Files>> {
         if let (Some(files), Some(brokers)) = (&self.store, &self.brokers) {
@@ -146,11 +146,11 @@ impl Source {
     }
 
     /// Returns the clock, network and runtime that its clients use.
-    pub(crate) fn doors(&self) -> PyResult<Doors> {
+    pub(crate) fn connector(&self) -> PyResult<Connector> {
         if self.brokers.as_ref().is_some_and(|brokers| brokers.is_closed()) {
             return Err(errors::closed("cluster"));
         }
-        doors(&self.clock, &self.tokens)
+        connector(&self.clock, &self.tokens)
     }
 
     /// Returns the brokers, if they run in this process.
@@ -263,9 +263,9 @@ pub(crate) fn no_registry() -> PyErr {
     errors::invalid(sentence)
 }
 
-fn doors(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Doors> {
+fn connector(clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
     let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn TokenSource>);
-    Ok(Doors {
+    Ok(Connector {
         transport: Tcp::shared(),
         clock: clock.clone(),
         runtime: runtime::handle()?.clone(),

@@ -1,4 +1,4 @@
-//! Topics in an object store, read without a broker; and the store with the old records of a cluster's topics.
+//! Topics in an object store, read without a broker; and the store with the remote records of a cluster's topics.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,7 @@ const OPTION: &str = "object.store.option.";
 
 /// How an object store is found, also by another process.
 #[derive(Clone)]
-pub(crate) struct StorePlace {
+pub(crate) struct StoreLocation {
     /// Its URL.
     pub(crate) url: String,
     /// The given options, which may be secret.
@@ -34,7 +34,7 @@ pub(crate) struct StorePlace {
     pub(crate) cluster_id: Option<String>,
 }
 
-impl StorePlace {
+impl StoreLocation {
     /// Lists the topics there.
     pub(super) fn list(&self, py: Python<'_>) -> PyResult<StoredTopics> {
         let place = self.clone();
@@ -67,7 +67,7 @@ fn error(error: TopicsError) -> PyErr {
     }
 }
 
-/// Returns the settings of a client whose cluster has old records in the store at `url`, or in a folder.
+/// Returns the settings of a client whose cluster has remote records in the store at `url`, or in a folder.
 pub(super) fn client_keys(
     url: &str,
     options: impl IntoIterator<Item = (String, String)>,
@@ -96,7 +96,7 @@ pub(super) fn of_client(config: &[(String, String)]) -> PyResult<Option<Files>> 
 
 /// Gives the client's access to a store the current options of the cluster's brokers.
 pub(super) fn use_keys_of(cluster: &LocalCluster, files: &Files) -> PyResult<()> {
-    let Some((_, options)) = cluster.store_of_old_segments() else { return Ok(()) };
+    let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
     strandline::store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
 }
 
@@ -121,7 +121,7 @@ pub(super) fn checked(py: Python<'_>, cluster: &Source, brokers: FetchSource) ->
         Ok(()) => Ok(Arc::new(source)),
         Err(ScanError::Store(reason)) => {
             let sentence = format!(
-                "old records of topic {} are read through the brokers, because the object store has a problem: {reason}",
+                "remote records of topic {} are read through the brokers, because the object store has a problem: {reason}",
                 brokers.topic()
             );
             source::warn(py, &[sentence])?;

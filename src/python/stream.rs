@@ -108,7 +108,7 @@ pub(crate) fn make<'py>(
     // Without a group here, that of the client does not count.
     let own: Vec<_> = own.into_iter().chain([("group.id", following.group_id.unwrap_or_default())]).collect();
     let values = source.values(py, Scope::Consumer, None, None, &own)?;
-    let consumer = Consumer::new(source.doors()?, &values).map_err(errors::client)?;
+    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let shape = parts.shape.clone();
     let follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(scan::error)?;
     let inner = Arc::new(Inner {

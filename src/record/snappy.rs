@@ -51,7 +51,7 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
             rest = rest.get(FRAME_HEADER..).ok_or_else(|| malformed("its xerial header is incomplete"))?;
             continue;
         }
-        let (length, behind) = rest.split_first_chunk().ok_or_else(|| {
+        let (length, after) = rest.split_first_chunk().ok_or_else(|| {
             malformed(
                 "the length of a block is \
              incomplete",
@@ -59,12 +59,12 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
         })?;
         let length =
             usize::try_from(i32::from_be_bytes(*length)).map_err(|_| malformed("the length of a block is negative"))?;
-        let block = behind.get(..length).ok_or_else(|| malformed("a block is longer than the batch"))?;
+        let block = after.get(..length).ok_or_else(|| malformed("a block is longer than the batch"))?;
         decompress_block(block, limit - (out.len() - start), out).map_err(|error| match error {
             CompressionError::TooLarge { .. } => CompressionError::TooLarge { limit },
             other => other,
         })?;
-        rest = &behind[length..];
+        rest = &after[length..];
     }
     Ok(())
 }

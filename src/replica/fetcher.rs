@@ -63,13 +63,13 @@ pub trait Leaders: Send + Sync + fmt::Debug {
 /// The pending start of a log.
 pub type Beginning = Pin<Box<dyn Future<Output = Result<LogStart, String>> + Send>>;
 
-/// Returns the start of a partition's log behind an offset.
+/// Returns the start of a partition's log after an offset.
 pub type StartBehind = Arc<dyn Fn(&Arc<Partition>, Offset) -> Beginning + Send + Sync>;
 
 /// Finds out how a log without records begins.
 #[derive(Clone)]
 pub struct OldRecords {
-    /// Returns the start behind the segment in the object store that has the record before an offset.
+    /// Returns the start after the segment in the object store that has the record before an offset.
     pub start_behind: StartBehind,
     /// `follower.fetch.last.tiered.offset.enable`: only what is not in the object store is fetched from the leader.
     pub skips_copied: bool,
@@ -485,7 +485,7 @@ impl Task {
         }
     }
 
-    /// Begins the log behind the records in the object store. This takes a while, so other partitions do not wait for it.
+    /// Begins the log after the records in the object store. This takes a while, so other partitions do not wait for it.
     fn begin_behind(&mut self, key: Key, partition: &Arc<Partition>, at: Position) {
         let Some(old_records) = self.rules.old_records.clone() else { return };
         if !self.beginning.insert(key) {
@@ -510,7 +510,7 @@ impl Task {
                 begun.map_or(Ok(()), |begun| begun.map(drop).map_err(|error| error.to_string()))
             };
             if let Err(reason) = begun.await {
-                tracing::warn!(partition = %partition.id(), reason, "cannot begin behind the records in the object store yet");
+                tracing::warn!(partition = %partition.id(), reason, "cannot begin after the records in the object store yet");
             }
             // The position is read from the log again.
             fetcher.send(Change::Follow(partition));

@@ -165,14 +165,14 @@ impl Partition {
         Ok(self.position(&inner))
     }
 
-    /// Removes all records, and continues behind those in the object store.
+    /// Removes all records, and continues after those in the object store.
     ///
     /// # Errors
     /// [`FollowError`].
     pub fn begin_behind(&self, at: &Position, start: &LogStart, now: Timestamp) -> Result<Position, FollowError> {
         let mut inner = self.lock_as_follower(at)?;
         let (id, from, to) = (&self.id, inner.log.log_end_offset(), start.offset);
-        tracing::info!(partition = %id, from, to, "continuing behind the records in the object store");
+        tracing::info!(partition = %id, from, to, "continuing after the records in the object store");
         inner.log.begin_behind(start, now)?;
         self.high_watermark.store(start.offset, Ordering::Release);
         Ok(self.position(&inner))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
@@ -24,7 +24,7 @@ pub type AddressOf = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
 /// Connects to leaders by their addresses.
 pub(super) struct Connected {
     pub(super) local: NodeId,
-    pub(super) doors: Doors,
+    pub(super) connector: Connector,
     pub(super) address_of: AddressOf,
     /// `replica.socket.timeout.ms`
     pub(super) timeout: Duration,
@@ -70,7 +70,7 @@ impl Link {
             request_timeout: self.all.timeout,
             max_idle: None,
         };
-        let opened = Connection::dial(&self.all.doors, &host, port, options).await;
+        let opened = Connection::dial(&self.all.connector, &host, port, options).await;
         let connection = opened.map_err(|error| LinkError(error.to_string()))?;
         *known = Some(connection.clone());
         Ok(connection)

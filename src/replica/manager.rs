@@ -271,7 +271,7 @@ impl ReplicaManager {
             let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
             if let Some(start) = start {
                 let (partition, offset) = (&spec.id, start.offset);
-                tracing::warn!(%partition, offset, "this disk has no log: continuing behind the records in the object store");
+                tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
                 log.begin_behind(start, now)?;
             }
             return Ok(log);

@@ -400,7 +400,7 @@ impl Partition {
         Ok((appended, left))
     }
 
-    /// Continues behind the records in the object store, if this broker leads and its log never had a record. Then its disk
+    /// Continues after the records in the object store, if this broker leads and its log never had a record. Then its disk
     /// was lost, or it became the leader before it had copied anything.
     ///
     /// # Errors
@@ -412,7 +412,7 @@ impl Partition {
         if inner.log.log_end_offset() > 0 {
             return Ok(());
         }
-        tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing behind those in the object store");
+        tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing after those in the object store");
         inner.log.begin_behind(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
         let effects = leadership.appended(inner.log.log_end_offset(), self.shared_state.now(), &self.eligible());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_common::quota::Windows;
 use strandline_common::shutdown::Shutdown;
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_log::StorageError;
 use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ pub struct FetcherOptions {
     /// Returns the current broker epoch of its registration; -1 if there is none.
     pub local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// How to connect to leaders. Its clock is used for waiting.
-    pub doors: Doors,
+    pub connector: Connector,
     /// Returns the address of a broker.
     pub address_of: AddressOf,
     /// Stops all fetching.
@@ -150,7 +150,7 @@ impl ReplicaManager {
         let FetcherOptions {
             local,
             local_epoch,
-            doors,
+            connector,
             address_of,
             shutdown,
             fetchers,
@@ -158,8 +158,8 @@ impl ReplicaManager {
             socket_timeout,
             old_records,
         } = options;
-        let waits = doors.clock.clone();
-        let leaders = Arc::new(Arc::new(Connected { local, doors, address_of, timeout: socket_timeout }));
+        let waits = connector.clock.clone();
+        let leaders = Arc::new(Arc::new(Connected { local, connector, address_of, timeout: socket_timeout }));
         let clock = self.clock.clone();
         self.start_fetchers_over(FetcherRules {
             local,

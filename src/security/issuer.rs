@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Where the keys are.
 #[derive(Debug)]
-enum Place {
+enum KeySource {
     /// Tokens need no signature.
     Nowhere,
     File(String),
@@ -37,7 +37,7 @@ enum Place {
 /// The issuer of a listener.
 #[derive(Debug)]
 pub struct Issuer {
-    place: Place,
+    place: KeySource,
     expected: Expected,
     keys: RwLock<Vec<Key>>,
     refresh: Duration,
@@ -59,7 +59,7 @@ impl Issuer {
         let url = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL);
         let place = match url {
             None if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) => {
-                Place::Nowhere
+                KeySource::Nowhere
             }
             None => {
                 let sentence = format!(
@@ -70,7 +70,7 @@ impl Issuer {
                 return Err(SetupError(sentence));
             }
             Some(url) => match url.strip_prefix("file:") {
-                Some(path) => Place::File(format!("/{}", path.trim_start_matches('/'))),
+                Some(path) => KeySource::File(format!("/{}", path.trim_start_matches('/'))),
                 None => {
                     let parsed = Url::parse(&url).ok_or_else(|| {
                         let must = "it must be https://..., http://... or file:///...";
@@ -78,12 +78,12 @@ impl Issuer {
                     })?;
                     let tls =
                         parsed.is_secure.then(|| TlsClient::new(&TlsSettings::of(keys)?.without_identity(), true));
-                    Place::Web(parsed, tls.transpose()?)
+                    KeySource::Web(parsed, tls.transpose()?)
                 }
             },
         };
         let known = match &place {
-            Place::File(path) => read_file(path)?,
+            KeySource::File(path) => read_file(path)?,
             _ => Vec::new(),
         };
         let refresh = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
@@ -97,7 +97,7 @@ impl Issuer {
     /// Why the token is refused.
     pub fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
         let checked = match self.place {
-            Place::Nowhere => jwt::check_claims(token, &self.expected, now),
+            KeySource::Nowhere => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
         checked.map_err(|refused| {
@@ -113,8 +113,8 @@ impl Issuer {
         let mut changed: Option<files::Changed> = None;
         loop {
             let next = match &self.place {
-                Place::Nowhere => return,
-                Place::File(path) => {
+                KeySource::Nowhere => return,
+                KeySource::File(path) => {
                     let now = files::changed(path);
                     if now != changed {
                         changed = now;
@@ -122,7 +122,7 @@ impl Issuer {
                     }
                     LOOK
                 }
-                Place::Web(url, tls) => {
+                KeySource::Web(url, tls) => {
                     let fetched = tokio::select! {
                         fetched = fetch(&transport, tls.as_ref(), url) => fetched,
                         () = clock.sleep(PATIENCE) => Err(format!("{} did not answer in {PATIENCE:?}", url.host)),

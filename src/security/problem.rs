@@ -45,7 +45,7 @@ pub fn explain_client(error: &io::Error) -> String {
         }
         Some(Error::InvalidCertificate(problem)) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the client's certificate was signed by an authority that ssl.truststore.location does not trust"
+                "the client's certificate was signed by a CA that ssl.truststore.location does not trust"
                     .to_owned()
             }
             problem => format!("the client's certificate {}", fault(problem)),
@@ -96,8 +96,8 @@ fn fault(problem: &CertificateError) -> String {
                 "has an old version: it needs version 3, which openssl writes if the certificate has extensions, such as \
                  subjectAltName"
             }
-            "CaUsedAsEndEntity" => "is the one of an authority (CA:TRUE): it must have signed another one for this",
-            "EndEntityUsedAsCa" => "was signed by a certificate that is not the one of an authority (CA:TRUE)",
+            "CaUsedAsEndEntity" => "is the one of a CA (CA:TRUE): it must have signed another one for this",
+            "EndEntityUsedAsCa" => "was signed by a certificate that is not the one of a CA (CA:TRUE)",
             other => return format!("is refused ({})", words(&format_args!("{other}"))),
         },
         other => return format!("is refused ({})", words(other)),
@@ -129,9 +129,9 @@ fn words(value: &dyn Debug) -> String {
 fn certificate(problem: &CertificateError, host: &str) -> String {
     let switch = "connect by such a name, or set ssl.endpoint.identification.algorithm to an empty text";
     match problem {
-        // A bad signature means another authority with the same name.
+        // A bad signature means another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate was signed by an authority that is not trusted: name the file \
+            "its certificate was signed by a CA that is not trusted: name the file \
                                             with the CA in ssl.truststore.location (ssl.ca.location)"
                 .to_owned()
         }

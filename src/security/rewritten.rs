@@ -6,7 +6,7 @@
 //! | one that may sign others, for a server or client | `openssl req -x509 -CA ca.pem -CAkey ca.key` |
 //!
 //! Such a certificate is rewritten in a form that rustls accepts, and goes through the same checks as any other: its
-//! issuers, their rights and the validity of each. Only its signature is verified over its original bytes.
+//! issuers, their permissions and the validity of each. Only its signature is verified over its original bytes.
 //!
 //! ```text
 //! certificate:  SEQUENCE { signed part, algorithm, signature }

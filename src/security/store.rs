@@ -165,7 +165,7 @@ fn from_pem(text: &str, passwords: Passwords<'_>, purpose: Purpose) -> Result<Co
 /// Returns what to do with a file that has only blocks of another kind.
 fn instead(label: &str) -> String {
     let hint = match label {
-        "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "the authority returns a certificate for it",
+        "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "the CA returns a certificate for it",
         "PKCS7" => "openssl pkcs7 -print_certs -in FILE -out NEW.pem converts it",
         _ => "name the file with the certificate",
     };
@@ -264,7 +264,7 @@ mod tests {
     fn another_file_than_a_certificate_is_named_with_what_to_do() {
         let error = |text: &str| trusted(&Source::Inline("x", Secret::new(text)), None).unwrap_err().to_string();
         let request = error("-----BEGIN CERTIFICATE REQUEST-----\nMAA=\n-----END CERTIFICATE REQUEST-----");
-        assert!(request.contains("the authority returns a certificate"), "{request}");
+        assert!(request.contains("the CA returns a certificate"), "{request}");
         assert!(error("-----BEGIN PKCS7-----\nMAA=\n-----END PKCS7-----").contains("openssl pkcs7"));
         assert_eq!(error(""), "x: it is empty");
     }

@@ -2,7 +2,7 @@
 //!
 //! The rules are those of rustls, with four exceptions for certificates that Java's and librdkafka's clients accept:
 //!
-//! - A certificate that is trusted itself needs no authority, even if it may sign others (`openssl req -x509`).
+//! - A certificate that is trusted itself needs no CA, even if it may sign others (`openssl req -x509`).
 //! - A certificate may be of version 1, and may be able to sign others ([`super::rewritten`]).
 //! - The common name counts if the certificate has no alternative names (`keytool -dname CN=...`).
 //! - `ssl.endpoint.identification.algorithm` can switch off the comparison of names.
@@ -195,7 +195,7 @@ fn weak_signature(certificate: &X509Certificate<'_>) -> Option<String> {
     let algorithm = certificate.signature_algorithm.algorithm.to_id_string();
     let (_, name) = WEAK_SIGNATURES.iter().find(|(number, _)| *number == algorithm)?;
     let subject = certificate.subject();
-    Some(format!("the certificate of {subject} was signed with {name}: the authority must sign it with SHA-256"))
+    Some(format!("the certificate of {subject} was signed with {name}: the CA must sign it with SHA-256"))
 }
 
 /// Returns the reason why signatures by the key of a certificate are not accepted.
@@ -214,7 +214,7 @@ fn weak_key(certificate: &X509Certificate<'_>) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("the authority {} has {problem}", certificate.subject()))
+    Some(format!("the CA {} has {problem}", certificate.subject()))
 }
 
 /// Returns a certificate if it is valid now.
@@ -352,8 +352,8 @@ mod tests {
     use super::*;
     use crate::{pem, problem};
 
-    /// An authority; a certificate of version 1 and one that may sign others, both signed by it for localhost; one that the
-    /// second signed; one that the authority signed with SHA-1; an authority with a short key, and what it signed.
+    /// A CA; a certificate of version 1 and one that may sign others, both signed by it for localhost; one that the
+    /// second signed; one that the CA signed with SHA-1; a CA with a short key, and what it signed.
     const CERTIFICATES: &str = include_str!("testdata/unusual_certificates.pem");
     /// A time at which all of them are valid, in seconds since 1970.
     const NOW: u64 = 2_000_000_000;
@@ -383,10 +383,10 @@ mod tests {
             assert!(names.contains("not for example.com"), "{names}");
             assert!(verify(0, index, "localhost", 5_000_000_000).unwrap_err().contains("has expired"));
             assert!(verify(0, index, "localhost", 1_000_000_000).unwrap_err().contains("not valid yet"));
-            assert!(verify(3, index, "localhost", NOW).unwrap_err().contains("an authority that is not trusted"));
+            assert!(verify(3, index, "localhost", NOW).unwrap_err().contains("a CA that is not trusted"));
         }
         let signed = verify(0, 3, "other", NOW).unwrap_err();
-        assert!(signed.contains("an authority that is not trusted"), "version 1 may not sign others: {signed}");
+        assert!(signed.contains("a CA that is not trusted"), "version 1 may not sign others: {signed}");
     }
 
     /// Returns a root CA, a CA below it, and a certificate of that one with only a common name.

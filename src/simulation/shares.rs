@@ -24,7 +24,7 @@ use std::time::Duration;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision};
-use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, Wanted};
+use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, AcquireLimit};
 use strandline_coordinator::share::partition::{
     DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
 };
@@ -340,7 +340,7 @@ impl Simulation {
     }
 
     fn fetch(&mut self, member: usize) {
-        let wanted = Wanted { records: 1 + self.one_of(30) as i64, is_strict: self.chance(50), range: 10 };
+        let wanted = AcquireLimit { records: 1 + self.one_of(30) as i64, is_strict: self.chance(50), range: 10 };
         let (now, read) = (self.clock.now(), 1 + self.one_of(6));
         let Some(leader) = &mut self.leader else { return };
         let Some(offset) = leader.machine.next_offset() else { return };

@@ -1,4 +1,4 @@
-//! A simulated partition whose old segments are copied to an object store, while the store and the brokers fail at every
+//! A simulated partition whose remote segments are copied to an object store, while the store and the brokers fail at every
 //! step. The log, the [`RemoteLogManager`] and the format in the store are the real ones.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The settings of a cluster: access control entries, quotas, users and the defaults of topics, as far as a client may read them.
+//! The settings of a cluster: ACLs, quotas, users and the defaults of topics, as far as a client may read them.
 //!
 //! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
 

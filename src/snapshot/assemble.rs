@@ -72,9 +72,9 @@ pub enum CopyError {
         /// Its first offset in the snapshot.
         offset: Offset,
     },
-    /// The copy cannot read the old segments in the object store.
+    /// The copy cannot read the remote segments in the object store.
     #[error(transparent)]
-    OldSegments(#[from] TopicsError),
+    RemoteSegments(#[from] TopicsError),
 }
 
 impl CopyError {

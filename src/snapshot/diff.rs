@@ -185,7 +185,7 @@ fn pairs<'a, K: Ord, V>(
 }
 
 fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffError> {
-    admin.network().doors().runtime.clone().block_on(async {
+    admin.network().connector().runtime.clone().block_on(async {
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
         let found = admin.list_topics(false).await?;
         let found: Vec<_> = found.into_iter().filter(|topic| is_wanted(&topic.name)).collect();

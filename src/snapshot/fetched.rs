@@ -1,7 +1,7 @@
 //! A snapshot of any Kafka cluster, through its protocol.
 //!
 //! Record batches are written as the brokers return them, so records keep their offsets, timestamps and headers. Configs
-//! of topics, groups, access control entries, quotas and users come with them, as far as the client may read them.
+//! of topics, groups, ACLs, quotas and users come with them, as far as the client may read them.
 //!
 //! ```text
 //! 1. wait for the markers of transactions whose commit has begun
@@ -121,7 +121,7 @@ struct Fetched<'a> {
 
 impl Fetched<'_> {
     fn wait<T>(&self, request: impl Future<Output = T>) -> T {
-        self.admin.network().doors().runtime.block_on(request)
+        self.admin.network().connector().runtime.block_on(request)
     }
 
     fn write(
@@ -254,7 +254,7 @@ impl Fetched<'_> {
 /// Waits until the transactions whose commit has begun have their markers, because their producers count them as committed.
 /// Returns a sentence if some do not get them in time.
 async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> {
-    let (clock, states) = (&admin.network().doors().clock, ["PrepareCommit".to_owned()]);
+    let (clock, states) = (&admin.network().connector().clock, ["PrepareCommit".to_owned()]);
     let committing = async || match admin.list_transactions(&states, &[]).await {
         Err(ClientError::UnsupportedVersion { .. }) => Ok(Vec::new()),
         listed => listed,

@@ -38,7 +38,7 @@ impl Assembled {
     /// delete them. A partition that has a state is left as it is.
     ///
     /// # Errors
-    /// [`CopyError::OldSegments`].
+    /// [`CopyError::RemoteSegments`].
     pub async fn share_remote_segments(&self, files: &Files, cluster_id: &str, is_new: bool) -> Result<(), CopyError> {
         let mut adoptions = Vec::new();
         for topic in self.image.topics() {

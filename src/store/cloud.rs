@@ -1,4 +1,4 @@
-//! The clients of S3, Google's store and Azure's, from a URL and options.
+//! The clients of S3, GCS and Azure, from a URL and options.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ impl Cloud {
             Cloud::Google => {
                 let mut builder = GoogleCloudStorageBuilder::new().with_url(url);
                 for (name, value) in options.of("GOOGLE_") {
-                    let key = known::<GoogleConfigKey>(url, &name, "Google's store", "google_service_account")?;
+                    let key = known::<GoogleConfigKey>(url, &name, "GCS", "google_service_account")?;
                     builder = builder.with_config(key, value);
                 }
                 let has = |key| builder.get_config_value(&key).is_some_and(|value| is_set(&value));
@@ -78,7 +78,7 @@ impl Cloud {
                 let mut builder = MicrosoftAzureBuilder::new().with_url(url);
                 for (name, value) in options.of("AZURE_") {
                     let examples = "azure_storage_account_name, azure_storage_account_key";
-                    let key = known::<AzureConfigKey>(url, &name, "Azure's store", examples)?;
+                    let key = known::<AzureConfigKey>(url, &name, "Azure store", examples)?;
                     builder = builder.with_config(key, value);
                 }
                 let has = |key| builder.get_config_value(&key).is_some_and(|value| is_set(&value));

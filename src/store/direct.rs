@@ -1,6 +1,6 @@
 //! Writes and reads large files of a folder without the page cache (`O_DIRECT`).
 //!
-//! A copy of an old segment is rarely read soon. Through the page cache it costs thirty times the processor time, because
+//! A copy of a remote segment is rarely read soon. Through the page cache it costs thirty times the processor time, because
 //! each page is allocated and copied, and it displaces recent records. Reading it back would compare only the memory.
 //!
 //! Direct I/O needs aligned memory, positions and lengths, which whole mapped segments have. All other bytes go through

@@ -1,4 +1,4 @@
-//! The object store that keeps old segments and tables: a folder, S3 and servers with its protocol, Google's or Azure's.
+//! The object store that keeps remote segments and tables: a folder, S3 and servers with its protocol, GCS or Azure.
 //!
 //! A store is given by its URL and by options, whose names are those that polars, pyiceberg's files and the environment
 //! use too: `aws_region`, `aws_endpoint`, `google_service_account`, `azure_storage_account_key`. [`parse`] reads them
@@ -28,7 +28,7 @@ use cloud::Cloud;
 pub use options::{Options, parse};
 pub use read::read;
 
-/// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its old segments.
+/// The folder of Iceberg tables in a store. Beside it, each cluster has a folder with its remote segments.
 pub const TABLES: &str = "tables";
 
 /// Returns the name of the folder in [`TABLES`] with the tables of a cluster. An id may be any text.

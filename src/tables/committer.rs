@@ -180,12 +180,12 @@ impl TopicTables {
     }
 
     /// Sends the tables to the other catalog, unless it has them already.
-    pub(super) async fn send_outside(&mut self, tables: &Tables, topic: &str) {
+    pub(super) async fn send_to_external(&mut self, tables: &Tables, topic: &str) {
         let sent = &mut self.sent;
         let second = self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
         for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(second) {
             let version = table.next_version();
-            if sent.get(&name) != Some(&version) && tables.send_outside(&name, &table.metadata).await {
+            if sent.get(&name) != Some(&version) && tables.send_to_external(&name, &table.metadata).await {
                 sent.insert(name, version);
             }
         }

@@ -11,7 +11,7 @@
 //! | `upkeep` | merges small files, and deletes old ones |
 //! | `folder` | the objects of a table |
 //! | `catalog` | answers programs that look for tables |
-//! | `outside` | sends tables to another catalog |
+//! | `external_catalog` | sends tables to another catalog |
 //!
 //! The leader of partition 0 of a topic commits its table, every `iceberg.target.lag.ms`. Any broker answers for the
 //! catalog, because it reads the store. Without an object store, nothing of this runs.
@@ -22,7 +22,7 @@ mod committer;
 mod compaction;
 mod fill;
 mod folder;
-mod outside;
+mod external_catalog;
 mod router;
 mod source;
 mod table;
@@ -58,7 +58,7 @@ use fill::Values as ValueColumns;
 use folder::{Folder, TableError};
 
 pub use catalog::CatalogResponse;
-use outside::Outside;
+use external_catalog::ExternalCatalog;
 
 /// Gives a broker its [`Tables`].
 pub const PROVIDER: TableProvider = TableProvider { check: check_options, create: Tables::create };
@@ -81,7 +81,7 @@ pub struct Tables {
     broker: BrokerHandle,
     store: Option<Store>,
     /// The other catalog, if there is one. It is replaced when its options change.
-    outside: Mutex<Option<Arc<Outside>>>,
+    external: Mutex<Option<Arc<ExternalCatalog>>>,
     network: OnceLock<Arc<Network>>,
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
@@ -109,7 +109,7 @@ struct Led {
 /// A sentence with the config key.
 fn check_options(values: &Values) -> Result<(), String> {
     options(values, broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS)?;
-    outside::check(values)
+    external_catalog::check(values)
 }
 
 /// Returns the options in a config: `name=value`, separated by commas.
@@ -130,12 +130,12 @@ impl Tables {
     }
 
     fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn TableService>, String> {
-        let outside = Outside::of(&broker.node().values(), broker.doors())?;
+        let external = ExternalCatalog::of(&broker.node().values(), broker.connector())?;
         let tables = Arc::new(Tables {
             node: broker.node().clone(),
             broker,
             store,
-            outside: Mutex::new(outside.map(Arc::new)),
+            external: Mutex::new(external.map(Arc::new)),
             network: OnceLock::new(),
             running: Mutex::default(),
             progress: Mutex::default(),
@@ -244,7 +244,7 @@ impl Tables {
         };
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
         self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
-        tables.send_outside(self, &led.name).await;
+        tables.send_to_external(self, &led.name).await;
         Ok(is_full)
     }
 }

@@ -100,7 +100,7 @@ impl Tables {
             let lost_from = (epoch >= 0 && known >= 0 && end < reached).then_some(end);
             let start = lost_from.unwrap_or(reached).max(partition.log_start_offset());
             if partition.is_remote(start) {
-                // A fetch reads old segments from the object store.
+                // A fetch reads remote segments from the object store.
                 others.push(TopicPartition::new(topic, index));
                 continue;
             }
@@ -163,7 +163,7 @@ impl Tables {
     /// Returns the connections to the other brokers, as a client of the listener between brokers.
     fn network(&self) -> Arc<Network> {
         let new = || {
-            let doors = self.broker.doors().clone();
+            let connector = self.broker.connector().clone();
             let timeout = self.node.request_timeout();
             let config = NetworkConfig {
                 bootstrap: self.broker.address().into_iter().collect(),
@@ -174,9 +174,9 @@ impl Tables {
                 metadata_max_age: Duration::from_secs(300),
                 max_idle: None,
                 connect_timeout: Duration::from_secs(10),
-                security: doors.security.clone(),
+                security: connector.security.clone(),
             };
-            Network::new(doors, config)
+            Network::new(connector, config)
         };
         self.network.get_or_init(new).clone()
     }

@@ -60,7 +60,7 @@ impl StoreError {
     }
 }
 
-/// Accesses the files of old segments in a store. Clones share it.
+/// Accesses the files of remote segments in a store. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Files {
     store: Store,

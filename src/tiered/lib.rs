@@ -1,4 +1,4 @@
-//! Old segments of topics in an object store: their format, their names, and who may copy and delete them.
+//! Remote segments of topics in an object store: their format, their names, and who may copy and delete them.
 //!
 //! ```text
 //! <cluster id>/<topic>-<topic id>/<partition>/

@@ -160,7 +160,7 @@ impl RemoteLogManager {
         }
         let Some((number, state)) = &self.known else { return Some(Task::Load) };
         if local.log_end == 0 && state.end().is_some() {
-            // This log never had a record, and will continue behind the store.
+            // This log never had a record, and will continue after the store.
             return None;
         }
         let wanted = self.wanted(state, local, now);

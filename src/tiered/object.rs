@@ -11,7 +11,7 @@
 //! ```
 //! The parts have the formats of the log's own files. Index entries are relative to the first offset, and positions to
 //! the start of the object. The producers are those at the segment's end, the leader epochs those from the log start
-//! offset to the segment's end. With them, a replica without records can continue behind the segment.
+//! offset to the segment's end. With them, a replica without records can continue after the segment.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};

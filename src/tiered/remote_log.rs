@@ -187,7 +187,7 @@ impl RemoteLog<'_> {
         }
     }
 
-    /// Returns how the log `name` continues behind the segment that has the record before `offset`, if it has no records;
+    /// Returns how the log `name` continues after the segment that has the record before `offset`, if it has no records;
     /// `None` if the store does not have that record. `leader_epoch` is set for a leader.
     ///
     /// # Errors

@@ -34,8 +34,8 @@ pub enum TopicsError {
         /// The reason.
         source: StoreError,
     },
-    /// The store has no old segments.
-    #[error("{0} has no old segments of topics")]
+    /// The store has no remote segments.
+    #[error("{0} has no remote segments of topics")]
     Empty(String),
     /// The store has several clusters, or not this one.
     #[error("{url} has segments of these clusters: {}; name one of them by its id", .known.join(", "))]

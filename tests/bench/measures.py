@@ -442,7 +442,7 @@ def queues(start: Start, folder: Path, sizes: Sizes) -> Figures:
 
 
 def security(start: Start, folder: Path, sizes: Sizes) -> Figures:
-    """Measure TLS, and requests while there are many access control entries."""
+    """Measure TLS, and requests while there are many ACLs."""
     tls = Tls(folder / "keys")
     settings = {**tls.settings, **AUTHORIZER}
     figures: Figures = {}

@@ -89,7 +89,7 @@ FEATURE_ROWS = [
     Row("tls consume rate", "the same, throughput", "MB/s", "", more_is_better=True),
     Row("handshakes rate", "TLS handshakes, one after another", "1/s", "", more_is_better=True),
     Row("handshakes cpu", "the same, broker cpu for each", "ms", ""),
-    Row("acls few", "a Metadata request with 2 access control entries, broker cpu", "µs", ""),
+    Row("acls few", "a Metadata request with 2 ACLs, broker cpu", "µs", ""),
     Row("acls many", "the same with {acls:,} more", "µs", "as with few"),
 ]
 

@@ -115,7 +115,7 @@ def microseconds_per_request(broker: Broker, topic: str, count: int) -> float:
 
 
 def acls(broker: Broker, count: int, requests: int) -> dict[str, float]:
-    """Measure a request with two access control entries, and with many."""
+    """Measure a request with two ACLs, and with many."""
     create(broker.bootstrap, "guarded")
     allow(broker, "guarded")
     few = microseconds_per_request(broker, "guarded", requests)

@@ -1,4 +1,4 @@
-"""Measures topics with old records in an object store: how fast they are read, and what copies cost.
+"""Measures topics with remote records in an object store: how fast they are read, and what copies cost.
 
     python tests/bench/tiered.py [--store folder|s3] [--gb 4] [--rounds 5] [--only reading]
 
@@ -159,9 +159,9 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
         wait_until_copied(broker, "old")
         os.sync()
         # Copies in a folder are not in the page cache until they are read.
-        yield from consumed(c_consumer, "old", "C consumer of old records, the first time")
+        yield from consumed(c_consumer, "old", "C consumer of remote records, the first time")
         for name, consumer in (("C consumer", c_consumer), ("Java's consumer", java_consumer)):
-            yield from consumed(consumer, "old", f"{name} of old records")
+            yield from consumed(consumer, "old", f"{name} of remote records")
             yield from consumed(consumer, "new", f"{name} of records on the broker")
 
         def scanned(topic: sl.Topic | sl.DataDirTopic) -> float:
@@ -228,7 +228,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", choices=["reading", "copying"], help="measure only this part")
     given = parser.parse_args()
-    print(f"| old records in a store ({given.store}) | |\n|---|---|")
+    print(f"| remote records in a store ({given.store}) | |\n|---|---|")
     parts: dict[str, Callable[[], Iterator[tuple[str, float]]]] = {
         "reading": lambda: reading(given.store, int(given.gb * 1e9)),
         "copying": lambda: copying(given.store, given.rounds),

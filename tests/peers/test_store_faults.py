@@ -1,4 +1,4 @@
-"""Old records and tables in SeaweedFS, behind a proxy that fails on purpose and lets keys expire."""
+"""Remote records and tables in SeaweedFS, behind a proxy that fails on purpose and lets keys expire."""
 
 import json
 import random
@@ -194,7 +194,7 @@ def test_a_broker_ends_while_a_table_waits_for_old_records(cluster: sl.Cluster, 
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
     proxy.choose = lambda _method, path: Fault.HANGS if "/0/00000000" in path else Fault.NONE
     cluster.admin().alter_configs(topic=TOPIC, set={"iceberg.mode": "json"})
-    until("the table needs old records", lambda: proxy.faults[Fault.HANGS])
+    until("the table needs remote records", lambda: proxy.faults[Fault.HANGS])
     began = time.monotonic()
     getattr(cluster.brokers[0], end)()
     assert time.monotonic() - began < 15

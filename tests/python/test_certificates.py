@@ -21,7 +21,7 @@ def openssl(folder: Path, command: str) -> None:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with an authority, one below it, and certificates of the latter for localhost and for an app."""
+    """A folder with a CA, one below it, and certificates of the latter for localhost and for an app."""
     folder = tmp_path_factory.mktemp("certificates")
     (folder / "sub.cnf").write_text("basicConstraints=critical,CA:TRUE\n")
     openssl(folder, f"req -x509 {EC} -subj /CN=root -keyout root.key -out root.pem")
@@ -36,7 +36,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def mutual(made: Path) -> Iterator[sl.Cluster]:
-    """A cluster whose clients need a certificate of the authority; its own chain is in the wrong order."""
+    """A cluster whose clients need a certificate of the CA; its own chain is in the wrong order."""
     store = made / "store.pem"
     store.write_text(
         "".join((made / name).read_text() for name in ("root.pem", "sub.pem", "localhost.key", "localhost.pem"))
@@ -141,7 +141,7 @@ def test_what_cannot_be_used_is_named(made: Path, case: str) -> None:
 
 
 def test_an_unusual_certificate_is_checked_like_any_other(made: Path, mutual: sl.Cluster) -> None:
-    """The certificates have version 1. The authority, the name and the password still count."""
+    """The certificates have version 1. The CA, the name and the password still count."""
     own: dict[str, Any] = {"ssl_certificate_location": made / "app.pem", "ssl_key_location": made / "app.key"}
     openssl(made, f"req -x509 {EC} -subj /CN=root -keyout false.key -out false.pem")
     port = mutual.bootstrap_servers.rpartition(":")[2]

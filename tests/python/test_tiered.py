@@ -1,4 +1,4 @@
-"""Tests of topics whose old segments are in an object store."""
+"""Tests of topics with tiered storage."""
 
 import datetime as dt
 import json
@@ -133,12 +133,12 @@ def test_a_scan_reads_the_store_without_a_broker(tmp_path: Path, store: Path) ->
     assert topic.scan(start=since, limit=3).to_pyarrow()["offset"].to_pylist() == [70, 71, 72]
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="has flights"):
         data.topic("trains")
-    with pytest.raises(ValueError, match="no old segments"):
+    with pytest.raises(ValueError, match="no remote segments"):
         sl.open_log(f"file://{tmp_path / 'empty'}")
 
 
 def fetched(cluster: sl.Cluster) -> float:
-    """Return how many bytes of old records the brokers have read from the store."""
+    """Return how many bytes of remote records the brokers have read from the store."""
     frame = cluster.metrics().to_pandas()
     return float(frame[frame["name"] == "kafka_server_brokertopicmetrics_remotefetchbytes_total"]["value"].sum())
 

@@ -185,13 +185,13 @@ fn collect(fields: &mut dyn Fields, version: i16, codes: &mut BTreeSet<ErrorCode
     }
 }
 
-/// Sends a request without any right, and again with the rights that it needs. The first response must have the code
+/// Sends a request without any right, and again with the permissions that it needs. The first response must have the code
 /// `denied`, and the second one no code for a missing right.
 async fn check<R: Request>(server: &Server, request: R, version: i16, denied: ErrorCode, rights: &[&str]) {
     let user = format!("user-of-{}-{version}-{}", R::KEY, rights.concat().replace(' ', "-"));
     let client = server.client(&user);
     assert_eq!(client.codes(&request, version).await, BTreeSet::from([denied]), "{} {version}", R::KEY);
-    for right in rights {
+    for right in permissions {
         server.allow(&user, right).await;
     }
     let codes = client.codes(&request, version).await;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use strandline::client::Doors;
+use strandline::client::Connector;
 use strandline::client::admin::{Admin, topics::NewTopic};
 use strandline::client::consumer::Consumer;
-use strandline::client::network::Wanted;
+use strandline::client::network::MetadataScope;
 use strandline::client::producer::{Producer, Record};
 use strandline::cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
 use strandline::common::clock::{SharedClock, SystemClock};
@@ -32,7 +32,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Shore {
     pub(crate) cluster: LocalCluster,
     pub(crate) disk: Arc<MemoryFs>,
-    doors: Doors,
+    connector: Connector,
 }
 
 impl Shore {
@@ -54,14 +54,14 @@ impl Shore {
         own.iter().for_each(|(key, value)| settings.set(key, value));
         let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), Path::new("/data")).await.unwrap();
         let runtime = tokio::runtime::Handle::current();
-        let doors = Doors {
+        let connector = Connector {
             transport: Tcp::shared(),
             clock: SystemClock::shared(),
             runtime,
             tokens: None,
             security: Security::default(),
         };
-        Shore { cluster, disk, doors }
+        Shore { cluster, disk, connector }
     }
 
     fn values(&self, scope: Scope, own: &[(&str, &str)]) -> Values {
@@ -75,7 +75,7 @@ impl Shore {
     }
 
     pub(crate) fn admin(&self) -> Admin {
-        Admin::new(self.doors.clone(), &self.values(Scope::Admin, &[])).unwrap()
+        Admin::new(self.connector.clone(), &self.values(Scope::Admin, &[])).unwrap()
     }
 
     pub(crate) async fn make(&self, topic: NewTopic) {
@@ -91,11 +91,11 @@ impl Shore {
     }
 
     pub(crate) fn producer_with(&self, own: &[(&str, &str)]) -> Producer {
-        Producer::new(self.doors.clone(), &self.values(Scope::Producer, own)).unwrap()
+        Producer::new(self.connector.clone(), &self.values(Scope::Producer, own)).unwrap()
     }
 
     pub(crate) fn consumer_with(&self, own: &[(&str, &str)]) -> Consumer {
-        Consumer::new(self.doors.clone(), &self.values(Scope::Consumer, own)).unwrap()
+        Consumer::new(self.connector.clone(), &self.values(Scope::Consumer, own)).unwrap()
     }
 
     pub(crate) async fn send(&self, producer: &Producer, topic: &str, numbers: std::ops::Range<u32>) {
@@ -266,7 +266,7 @@ fn every_broker_is_advertised_as_controller_and_forwards() {
     run(async {
         let shore = Shore::new().await;
         let admin = shore.admin();
-        admin.network().refresh(Wanted::All, false).await.unwrap();
+        admin.network().refresh(MetadataScope::All, false).await.unwrap();
         let controller_of = async |id| {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
             admin.network().call(id, &request).await.unwrap().controller_id
@@ -294,7 +294,7 @@ fn a_former_controller_forwards_requests() {
         let first = shore.controller();
         let others: BTreeSet<NodeId> = shore.cluster.ids().into_iter().filter(|id| *id != first).collect();
         let admin = shore.admin();
-        admin.network().refresh(Wanted::All, false).await.unwrap();
+        admin.network().refresh(MetadataScope::All, false).await.unwrap();
         let connection = admin.network().connection(first).await.unwrap();
         shore.cluster.change_links(|links| links.partition(&[BTreeSet::from([first]), others])).await;
         let topic =
@@ -329,7 +329,7 @@ fn a_new_topic_is_known_to_every_reachable_broker() {
         let again = shore.cluster.create_topics(&admin, &topics[2..]).await.unwrap();
         assert_eq!(again[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::TOPIC_ALREADY_EXISTS));
         // Nobody waits for who cannot be heard, nor asks it, though it was asked before.
-        admin.network().refresh(Wanted::All, false).await.unwrap();
+        admin.network().refresh(MetadataScope::All, false).await.unwrap();
         let paused = shore.cluster.ids().into_iter().find(|id| *id != shore.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
         shore.cluster.pause_broker(paused).unwrap();

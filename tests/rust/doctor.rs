@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use strandline::client::Doors;
+use strandline::client::Connector;
 use strandline::client::admin::Admin;
 use strandline::client::config::NetworkConfig;
 use strandline::client::doctor::{Code, Question, Report, Severity, examine};
@@ -48,8 +48,8 @@ impl Patient {
         self.broker.as_ref().unwrap().address().to_string()
     }
 
-    fn client(&self) -> (Doors, Values) {
-        let doors = Doors {
+    fn client(&self) -> (Connector, Values) {
+        let connector = Connector {
             transport: Tcp::shared(),
             clock: SystemClock::shared(),
             runtime: self.runtime.handle().clone(),
@@ -57,15 +57,15 @@ impl Patient {
             security: Security::default(),
         };
         let address = self.address();
-        (doors, Values::client(Scope::Admin, [("bootstrap.servers", address.as_str())]).unwrap().0)
+        (connector, Values::client(Scope::Admin, [("bootstrap.servers", address.as_str())]).unwrap().0)
     }
 
     fn examined(&self, topic: Option<&str>, group: Option<&str>) -> Report {
-        let (doors, values) = self.client();
-        let config = NetworkConfig::new(&doors, &values).unwrap();
+        let (connector, values) = self.client();
+        let config = NetworkConfig::new(&connector, &values).unwrap();
         let topics = topic.into_iter().map(str::to_owned).collect();
         let question = Question { topics, group: group.map(str::to_owned), reader: None };
-        self.runtime.block_on(examine(&doors, &config, &question))
+        self.runtime.block_on(examine(&connector, &config, &question))
     }
 }
 
@@ -134,10 +134,10 @@ fn a_missing_topic_is_found_and_not_created() {
 fn a_group_beyond_the_log_is_found() {
     let mut patient = Patient::new(&[]);
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
-    let (doors, values) = patient.client();
+    let (connector, values) = patient.client();
     let offsets = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(500))]);
     let committing = async {
-        let admin = Admin::new(doors, &values).unwrap();
+        let admin = Admin::new(connector, &values).unwrap();
         admin.alter_group_offsets("readers", &offsets).await.unwrap();
     };
     patient.runtime.block_on(committing);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strandline::client::network::Wanted;
+use strandline::client::network::MetadataScope;
 use strandline::protocol::ErrorCode;
 use strandline::protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use strandline::protocol::messages::update_features::{
@@ -15,7 +15,7 @@ const ELIGIBLE: &str = "eligible.leader.replicas.version";
 
 async fn update(shore: &Shore, level: i16, upgrade_type: i8, version: i16) -> UpdateFeaturesResponse {
     let admin = shore.admin();
-    admin.network().refresh(Wanted::All, false).await.unwrap();
+    admin.network().refresh(MetadataScope::All, false).await.unwrap();
     let controller = shore.controller();
     let other = shore.cluster.ids().into_iter().find(|id| *id != controller).unwrap();
     let connection = admin.network().connection(other).await.unwrap();
@@ -34,7 +34,7 @@ async fn update(shore: &Shore, level: i16, upgrade_type: i8, version: i16) -> Up
 /// Returns the features that the controller reports.
 async fn api_versions(shore: &Shore) -> ApiVersionsResponse {
     let admin = shore.admin();
-    admin.network().refresh(Wanted::All, false).await.unwrap();
+    admin.network().refresh(MetadataScope::All, false).await.unwrap();
     let connection = admin.network().connection(shore.controller()).await.unwrap();
     let request = ApiVersionsRequest {
         client_software_name: "tests".into(),

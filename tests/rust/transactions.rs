@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline::client::network::Wanted;
+use strandline::client::network::MetadataScope;
 use strandline::client::offsets::{CommittedOffset, Committer};
 use strandline::client::producer::{Producer, Record};
 use strandline::common::clock::SystemClock;
@@ -316,7 +316,7 @@ async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
 
 async fn coordinator(shore: &Shore) -> NodeId {
     let admin = shore.admin();
-    admin.network().refresh(Wanted::All, false).await.unwrap();
+    admin.network().refresh(MetadataScope::All, false).await.unwrap();
     let request = FindCoordinatorRequest { key_type: 1, coordinator_keys: vec![ID.into()], ..Default::default() };
     let found = admin.network().call(shore.cluster.ids()[0], &request).await.unwrap();
     admin.close();

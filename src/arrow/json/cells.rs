@@ -185,7 +185,7 @@ impl Only {
             (DataType::FixedSizeList(_, size), TapeElement::StartList(end)) => {
                 let (mut next, mut count) = (at + 1, 0);
                 while next < end {
-                    (next, count) = (super::kind::behind(tape, next), count + 1);
+                    (next, count) = (super::kind::after(tape, next), count + 1);
                 }
                 count == *size
             }

@@ -128,7 +128,7 @@ impl FieldKinds {
                 }
                 guess = index + 1;
             }
-            next = behind(tape, next + 1);
+            next = after(tape, next + 1);
         }
         self.widest = self.widest.max(current.len());
         current.drain(..).for_each(|(index, at)| self.list[index].kind.see(tape, at, depth + 1));
@@ -164,7 +164,7 @@ impl Kind {
                 let mut next = at + 1;
                 while next < end {
                     item.see(tape, next, depth + 1);
-                    next = behind(tape, next);
+                    next = after(tape, next);
                 }
                 LIST
             }
@@ -270,7 +270,7 @@ fn of_number(text: &str) -> u16 {
 
 /// Returns the index after the value at `at`.
 #[inline]
-pub(super) fn behind(tape: &Tape<'_>, at: u32) -> u32 {
+pub(super) fn after(tape: &Tape<'_>, at: u32) -> u32 {
     match tape.get(at) {
         TapeElement::StartList(end) | TapeElement::StartObject(end) => end + 1,
         _ => at + 1,

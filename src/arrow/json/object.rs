@@ -9,7 +9,7 @@ use arrow_json::reader::{ArrayDecoder, DecoderContext, Tape, TapeElement};
 use arrow_schema::{ArrowError, DataType, Fields};
 use parking_lot::Mutex;
 
-use super::kind::{Kind, behind};
+use super::kind::{Kind, after};
 use super::notes::{self, Notes};
 
 /// The number of fields from which their names are looked up in a hash table.
@@ -100,7 +100,7 @@ impl ArrayDecoder for Objects {
                     None if self.notes_others => notes::count(&mut left_out, name.to_owned(), 1),
                     None => {}
                 }
-                next = behind(tape, next + 1);
+                next = after(tape, next + 1);
             }
         }
         if !left_out.is_empty() {

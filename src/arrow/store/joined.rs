@@ -1,4 +1,4 @@
-//! A topic of a running cluster as the source of a scan: old records are read from the store, the others from the brokers.
+//! A topic of a running cluster as the source of a scan: remote records are read from the store, the others from the brokers.
 //!
 //! ```text
 //!   log start          local start            log end
@@ -34,7 +34,7 @@ impl JoinedSource {
         JoinedSource { brokers, files, runtime }
     }
 
-    /// Checks that the store has the old records of the topic, if there are any.
+    /// Checks that the store has the remote records of the topic, if there are any.
     ///
     /// # Errors
     /// [`ScanError::Store`] with the reason why a scan would read them through the brokers; and the errors of the brokers.
@@ -73,7 +73,7 @@ impl JoinedSource {
             target: "strandline::client",
             %partition,
             %error,
-            "a scan reads old records through the brokers, because the object store could not be read"
+            "a scan reads remote records through the brokers, because the object store could not be read"
         );
     }
 }

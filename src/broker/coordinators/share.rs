@@ -77,7 +77,7 @@ impl Calls for ShareShard {
 }
 
 /// Where the coordinator of a share partition is.
-enum Place {
+enum Location {
     Here,
     There(NodeId),
 }
@@ -120,8 +120,8 @@ impl ShareStates {
     /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
     pub(crate) async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: Offset) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Place::Here => self.initialize_here(key.clone(), state_epoch, start).await,
-            Place::There(node) => {
+            Location::Here => self.initialize_here(key.clone(), state_epoch, start).await,
+            Location::There(node) => {
                 let partition =
                     initialize::PartitionData { partition: key.partition, state_epoch, start_offset: start };
                 let topic = initialize::InitializeStateData { topic_id: key.topic_id, partitions: vec![partition] };
@@ -148,8 +148,8 @@ impl ShareStates {
     /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
     pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedState, ErrorCode> {
         match self.place(key).await? {
-            Place::Here => self.read_here(key.clone(), leader_epoch).await,
-            Place::There(node) => {
+            Location::Here => self.read_here(key.clone(), leader_epoch).await,
+            Location::There(node) => {
                 let partition = read::PartitionData { partition: key.partition, leader_epoch };
                 let topic = read::ReadStateData { topic_id: key.topic_id, partitions: vec![partition] };
                 let group_id = Str::from(key.group_id.as_str());
@@ -179,8 +179,8 @@ impl ShareStates {
     /// Adds changes to a state.
     pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &Update) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Place::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
-            Place::There(node) => {
+            Location::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
+            Location::There(node) => {
                 let batch = |batch: &StateBatch| write::StateBatch {
                     first_offset: batch.first,
                     last_offset: batch.last,
@@ -214,8 +214,8 @@ impl ShareStates {
     /// Deletes a state.
     pub(crate) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
         match self.place(key).await? {
-            Place::Here => self.delete_here(key.clone()).await,
-            Place::There(node) => {
+            Location::Here => self.delete_here(key.clone()).await,
+            Location::There(node) => {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
                 let topics = vec![delete::DeleteStateData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -235,8 +235,8 @@ impl ShareStates {
     /// Returns how far a share partition was read.
     pub(crate) async fn summary(&self, key: &ShareKey) -> Result<StateSummary, ErrorCode> {
         match self.place(key).await? {
-            Place::Here => self.summary_here(key).await,
-            Place::There(node) => {
+            Location::Here => self.summary_here(key).await,
+            Location::There(node) => {
                 let partitions = vec![summary::PartitionData { partition: key.partition, leader_epoch: -1 }];
                 let topics = vec![summary::ReadStateSummaryData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
@@ -293,13 +293,13 @@ impl ShareStates {
     }
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
-    async fn place(&self, key: &ShareKey) -> Result<Place, ErrorCode> {
+    async fn place(&self, key: &ShareKey) -> Result<Location, ErrorCode> {
         self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
         let index = index_of(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
         match leader {
-            Some(leader) if leader == self.metadata.node.id => Ok(Place::Here),
-            Some(leader) if leader >= 0 => Ok(Place::There(leader)),
+            Some(leader) if leader == self.metadata.node.id => Ok(Location::Here),
+            Some(leader) if leader >= 0 => Ok(Location::There(leader)),
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }

@@ -74,7 +74,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns whether a follower's high watermark or log start offset is behind `now`, the leader's.
+    /// Returns whether a follower's high watermark or log start offset is last `now`, the leader's.
     pub(crate) fn is_behind(&self, now: SentOffsets) -> bool {
         let own = SentOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
         let known = self.sent.unwrap_or(own);
@@ -275,11 +275,11 @@ impl FetchSessions {
             included.push(!step.incremental || *data || sent.is_none() || entry.sent != *sent);
             entry.sent = *sent;
         }
-        // A stable partition of the order: entries with records move behind those without.
+        // A stable partition of the order: entries with records move after those without.
         let mut with_data = replies.iter().map(|(_, data)| *data);
-        let (behind, mut order): (Vec<Entry>, Vec<Entry>) =
+        let (last, mut order): (Vec<Entry>, Vec<Entry>) =
             std::mem::take(&mut session.order).into_iter().partition(|_| with_data.next().unwrap_or(false));
-        order.extend(behind);
+        order.extend(last);
         session.order = order;
         included
     }
@@ -412,7 +412,7 @@ mod tests {
     #[test]
     fn a_session_does_not_keep_a_request_frame_in_memory() {
         let sessions = FetchSessions::new(10);
-        let frame = bytes::Bytes::from(b"tide and a long frame behind it".to_vec());
+        let frame = bytes::Bytes::from(b"tide and a long frame after it".to_vec());
         let topic = TopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
         let named = Target { topic, ..target(0, 0) };
         let id = sessions.step((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;

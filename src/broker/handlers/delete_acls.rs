@@ -1,4 +1,4 @@
-//! DeleteAcls (key 31): deletes the access control entries that filters select, and returns them.
+//! DeleteAcls (key 31): deletes the ACLs that filters select, and returns them.
 //!
 //! Versions 1-3 are served.
 //!   2  flexible     3  the resource type USER

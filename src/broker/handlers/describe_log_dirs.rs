@@ -25,7 +25,7 @@ pub(super) async fn handle(
 ) -> Outcome<DescribeLogDirsResponse> {
     let partitions = &broker.partitions;
     let deadline =
-        partitions.old_segments.as_ref().map(|old| partitions.node.socket_clock.monotonic() + old.fetch_wait());
+        partitions.remote_segments.as_ref().map(|old| partitions.node.socket_clock.monotonic() + old.fetch_wait());
     let requested: Vec<(String, Vec<i32>)> = match request.topics {
         None => partitions.metadata.read(|image| {
             image.topics().map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect())).collect()
@@ -38,8 +38,8 @@ pub(super) async fn handle(
         for index in indexes {
             // A partition that this broker lacks is skipped, as in Apache Kafka.
             if let Ok(found) = partitions.find(&name, index).await {
-                let remote_size = match partitions.old_segments.as_ref().zip(deadline).filter(|_| found.is_leader()) {
-                    Some((old_segments, deadline)) => old_segments.remote_size(&found, deadline).await.unwrap_or(-1),
+                let remote_size = match partitions.remote_segments.as_ref().zip(deadline).filter(|_| found.is_leader()) {
+                    Some((remote_segments, deadline)) => remote_segments.remote_size(&found, deadline).await.unwrap_or(-1),
                     None => 0,
                 };
                 results.push(DescribeLogDirsPartition {

@@ -6,7 +6,7 @@
 //!   order    topics by name, partitions by index
 //!   cursor   the first partition of the next page; topics before it are skipped
 //!   limit    of partitions in a page, at most `max.request.partition.size.limit` (2000)
-//!   rights   Describe on each topic: TOPIC_AUTHORIZATION_FAILED, and left out if the request is for all topics
+//!   permissions   Describe on each topic: TOPIC_AUTHORIZATION_FAILED, and left out if the request is for all topics
 
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;

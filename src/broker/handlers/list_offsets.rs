@@ -35,7 +35,7 @@ use strandline_replica::Partition;
 
 use super::{Context, Outcome, read_error_code};
 use crate::partitions::Partitions;
-use crate::tiered::OldSegments;
+use crate::tiered::RemoteSegments;
 
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;
@@ -65,7 +65,7 @@ pub(super) async fn handle(
         _ => partitions.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS),
     };
     let deadline = partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout.unsigned_abs());
-    let at_once = if partitions.old_segments.is_some() { AT_ONCE } else { 1 };
+    let at_once = if partitions.remote_segments.is_some() { AT_ONCE } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
@@ -157,8 +157,8 @@ async fn look_up(
         EARLIEST_LOCAL => Ok(at(partition.local_log_start_offset())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
-            let Some(old_segments) = partitions.old_segments.as_ref().filter(|_| is_tiered) else { return Ok(none) };
-            let copied = old_segments.copied_to(&partition, deadline).await?;
+            let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else { return Ok(none) };
+            let copied = remote_segments.copied_to(&partition, deadline).await?;
             Ok(match (requested.timestamp, copied) {
                 (LATEST_TIERED, Some((end, leader_epoch))) => {
                     TimestampOffset { timestamp: -1, offset: end - 1, leader_epoch }
@@ -170,7 +170,7 @@ async fn look_up(
         MAX_TIMESTAMP => {
             let here = partition.offset_of_max_timestamp().map_err(read_error_code)?;
             let old = match remote(partitions, &partition) {
-                Some(old_segments) => old_segments.largest_timestamp(&partition, deadline).await?,
+                Some(remote_segments) => remote_segments.largest_timestamp(&partition, deadline).await?,
                 None => None,
             };
             // The first one wins if both are equal.
@@ -180,7 +180,7 @@ async fn look_up(
         }
         timestamp => {
             let old = match remote(partitions, &partition) {
-                Some(old_segments) => old_segments.find_time(&partition, timestamp, deadline).await?,
+                Some(remote_segments) => remote_segments.find_time(&partition, timestamp, deadline).await?,
                 None => None,
             };
             match old {
@@ -192,6 +192,6 @@ async fn look_up(
 }
 
 /// Returns the access to the object store if only that has the partition's first records.
-fn remote<'a>(partitions: &'a Partitions, partition: &Partition) -> Option<&'a OldSegments> {
-    partitions.old_segments.as_deref().filter(|_| partition.is_remote(partition.log_start_offset()))
+fn remote<'a>(partitions: &'a Partitions, partition: &Partition) -> Option<&'a RemoteSegments> {
+    partitions.remote_segments.as_deref().filter(|_| partition.is_remote(partition.log_start_offset()))
 }

@@ -21,7 +21,7 @@ use strandline_common::ids::Uuid;
 use strandline_common::metrics::traffic::Flow;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::Decision;
-use strandline_coordinator::share::partition::acquire::{Acquired, Wanted};
+use strandline_coordinator::share::partition::acquire::{Acquired, AcquireLimit};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
 use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse,
@@ -90,7 +90,7 @@ pub(super) async fn handle(
         member: accepted.member.clone(),
         epoch,
         partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &accepted.partitions },
-        wanted: Wanted {
+        wanted: AcquireLimit {
             records: request.max_records.into(),
             is_strict: request.share_acquire_mode == 1,
             range: i64::from(request.batch_size).max(1),

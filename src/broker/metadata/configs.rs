@@ -300,7 +300,7 @@ pub(crate) fn log_config(values: &Values, broker: &Values) -> LogConfig {
     }
 }
 
-/// Returns the settings of a log whose old segments are in the object store.
+/// Returns the settings of a log whose remote segments are in the object store.
 fn tiering(values: &Values) -> Tiering {
     let (local_bytes, local_ms) = strandline_config::tiered::local_retention(values);
     let limit = |value: i64| (value >= 0).then_some(value);

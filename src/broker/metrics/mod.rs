@@ -6,7 +6,7 @@
 //! | [`partitions`] | partitions and logs |
 //! | [`groups`], [`lag`] | consumer groups, and how far they are behind |
 //! | [`cluster`] | brokers, topics and elections |
-//! | [`tiered`] | old segments in the object store |
+//! | [`tiered`] | remote segments in the object store |
 //! | [`process`] | the CPU time and memory of the process |
 //!
 //! Each value is reported by one broker, so that sums over all brokers are right: that of a partition by its leader,

@@ -1,4 +1,4 @@
-//! The metrics of old segments in the object store.
+//! The metrics of remote segments in the object store.
 
 use strandline_common::metrics::samples::Samples;
 use strandline_common::metrics::table::Metric;
@@ -15,8 +15,8 @@ const TRANSFERS: [(Direction, Metric, Metric, Option<Metric>); 3] = [
 
 /// Adds the metrics, if there is an object store.
 pub(super) fn add(partitions: &Partitions, samples: &mut Samples) {
-    let Some(old_segments) = &partitions.old_segments else { return };
-    let mut counts = old_segments.traffic().counts();
+    let Some(remote_segments) = &partitions.remote_segments else { return };
+    let mut counts = remote_segments.traffic().counts();
     // The sum has no topic.
     let mut sum = [Counts::default(); TRANSFERS.len()];
     for counts in counts.values() {
@@ -37,7 +37,7 @@ pub(super) fn add(partitions: &Partitions, samples: &mut Samples) {
     for partition in partitions.replicas.all_open().iter().filter(|partition| partition.is_leader()) {
         let segments = partition.with_log(|log| log.config().tiered.is_some().then(|| log.segment_infos(now)));
         let Some(Ok(segments)) = segments else { continue };
-        let state = old_segments.known_state(partition);
+        let state = remote_segments.known_state(partition);
         let copied = state.as_ref().and_then(|state| state.end()).unwrap_or(0);
         let end = partition.log_end_offset();
         // The last segment still grows.

@@ -20,7 +20,7 @@ use strandline_replica::{Partition, PartitionSpec, ReplicaManager, Throttled};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::{ThrottledLists, log_config};
 use crate::node::Node;
-use crate::tiered::OldSegments;
+use crate::tiered::RemoteSegments;
 
 /// The partitions of which this broker has a replica.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ pub struct Partitions {
     pub(super) node: Arc<Node>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
-    /// The old segments in the object store, if there is one (`remote.log.storage.system.enable`).
-    pub(super) old_segments: Option<Arc<OldSegments>>,
+    /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
+    pub(super) remote_segments: Option<Arc<RemoteSegments>>,
 }
 
 impl Partitions {
@@ -69,10 +69,10 @@ impl Partitions {
         }
     }
 
-    /// Returns a partition after its log has continued behind the object store, if only the store has records.
+    /// Returns a partition after its log has continued after the object store, if only the store has records.
     async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
-        if let Some(old_segments) = &self.old_segments {
-            old_segments.fill(&partition).await?;
+        if let Some(remote_segments) = &self.remote_segments {
+            remote_segments.fill(&partition).await?;
         }
         Ok(partition)
     }
@@ -80,11 +80,11 @@ impl Partitions {
     /// Returns how the log of a tiered partition begins if this broker leads it and lacks its folder.
     async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<LogStart>, ErrorCode> {
         let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id;
-        let Some(old_segments) = self.old_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
+        let Some(remote_segments) = self.remote_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
         else {
             return Ok(None);
         };
-        old_segments.start_of(spec).await
+        remote_segments.start_of(spec).await
     }
 
     /// Does the same as [`Partitions::find`] by topic id; fails with UNKNOWN_TOPIC_ID if there is no such topic.

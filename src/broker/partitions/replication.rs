@@ -45,13 +45,13 @@ pub(crate) fn start(partitions: &Arc<Partitions>, to_controller: &Arc<ToControll
     replicas.start_fetchers(FetcherOptions {
         local: node.id,
         local_epoch: Arc::new(move || local.epoch()),
-        doors: others.doors().clone(),
+        connector: others.connector().clone(),
         address_of: Arc::new(move |id| others.address_of(id)),
         shutdown: node.shutdown.clone(),
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::of(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
-        old_records: partitions.old_segments.clone().map(|old| OldRecords {
+        old_records: partitions.remote_segments.clone().map(|old| OldRecords {
             start_behind: Arc::new(move |partition, offset| {
                 let (old, partition) = (old.clone(), partition.clone());
                 Box::pin(async move { old.start_behind(&partition, offset).await })

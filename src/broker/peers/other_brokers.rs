@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::Values;
-use strandline_connection::{ClientError, Doors};
+use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::{ApiKey, Request, Str};
 use strandline_security::nodes;
@@ -29,7 +29,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
 pub(crate) struct OtherBrokers {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
-    doors: Doors,
+    connector: Connector,
     connections: Mutex<HashMap<(NodeId, ApiKey), Slot>>,
 }
 
@@ -45,18 +45,18 @@ pub(crate) enum NoAnswer {
 }
 
 impl OtherBrokers {
-    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, doors: Doors) -> OtherBrokers {
-        OtherBrokers { node, metadata, doors, connections: Mutex::default() }
+    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, connector: Connector) -> OtherBrokers {
+        OtherBrokers { node, metadata, connector, connections: Mutex::default() }
     }
 
     /// Returns the way to other brokers.
-    pub(crate) fn doors(&self) -> &Doors {
-        &self.doors
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.connector
     }
 
     /// Connects with the certificates and keys of changed configs from now on.
     pub(crate) fn follow(&self, values: &Values) {
-        if let Err(error) = nodes::follow(&self.doors.security, values) {
+        if let Err(error) = nodes::follow(&self.connector.security, values) {
             tracing::warn!(%error, "could not read changed certificates: the old ones stay in use");
         }
     }
@@ -98,7 +98,7 @@ impl OtherBrokers {
             request_timeout: self.node.request_timeout(),
             max_idle: None,
         };
-        let connection = Connection::dial(&self.doors, &host, port, options).await?;
+        let connection = Connection::dial(&self.connector, &host, port, options).await?;
         *known = Some(connection.clone());
         Ok(connection)
     }

@@ -8,7 +8,7 @@
 use std::io;
 use std::time::Duration;
 
-use strandline_connection::{ClientError, Doors};
+use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::Str;
 
@@ -20,7 +20,7 @@ const REST: Duration = Duration::from_millis(20);
 const NAME: Str = Str::from_static("controller-probe");
 
 /// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
-pub(crate) async fn is_gone(doors: &Doors, host: &str, port: u16) -> bool {
+pub(crate) async fn is_gone(connector: &Connector, host: &str, port: u16) -> bool {
     let asking = async {
         loop {
             let options = ConnectionOptions {
@@ -29,14 +29,14 @@ pub(crate) async fn is_gone(doors: &Doors, host: &str, port: u16) -> bool {
                 request_timeout: PATIENCE,
                 max_idle: None,
             };
-            let Err(ClientError::Disconnected { kind, .. }) = Connection::dial(doors, host, port, options).await else {
+            let Err(ClientError::Disconnected { kind, .. }) = Connection::dial(connector, host, port, options).await else {
                 return false;
             };
             match kind {
                 Some(io::ErrorKind::ConnectionRefused) => return true,
                 // It was closed or reset, while it was opened or afterwards.
                 None | Some(io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted) => {
-                    doors.clock.sleep(REST).await;
+                    connector.clock.sleep(REST).await;
                 }
                 _ => return false,
             }
@@ -44,7 +44,7 @@ pub(crate) async fn is_gone(doors: &Doors, host: &str, port: u16) -> bool {
     };
     tokio::select! {
         gone = asking => gone,
-        () = doors.clock.sleep(PATIENCE) => false,
+        () = connector.clock.sleep(PATIENCE) => false,
     }
 }
 
@@ -102,14 +102,14 @@ mod tests {
     async fn look(found: &[Found]) -> bool {
         let clock = ManualClock::new(0);
         let transport = Arc::new(Machine { left: Mutex::new(found.to_vec()), held: Mutex::default() });
-        let doors = Doors {
+        let connector = Connector {
             transport,
             clock: clock.clone(),
             runtime: tokio::runtime::Handle::current(),
             tokens: None,
             security: Security::default(),
         };
-        let mut looking = std::pin::pin!(is_gone(&doors, "fake", 9092));
+        let mut looking = std::pin::pin!(is_gone(&connector, "fake", 9092));
         loop {
             tokio::select! {
                 biased;

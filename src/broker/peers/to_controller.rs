@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_connection::{ClientError, Doors};
+use strandline_connection::{ClientError, Connector};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_controller::{Leadership, Voter};
 use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
@@ -46,7 +46,7 @@ pub(crate) struct ToController {
 /// The connection to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerConnection {
-    doors: Doors,
+    connector: Connector,
     connection: Mutex<Option<(NodeId, Arc<Connection>)>>,
     /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
     /// connection that carried a heartbeat as a hint that the broker is gone.
@@ -57,9 +57,9 @@ pub(crate) struct ControllerConnection {
 }
 
 impl ControllerConnection {
-    pub(crate) fn new(doors: Doors, others: Vec<Voter>) -> ControllerConnection {
+    pub(crate) fn new(connector: Connector, others: Vec<Voter>) -> ControllerConnection {
         ControllerConnection {
-            doors,
+            connector,
             connection: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             others,
@@ -82,7 +82,7 @@ impl ControllerConnection {
         if let Some(connection) = known() {
             return Ok(connection);
         }
-        let connection = Connection::dial(&self.doors, &leader.host, leader.port, options).await?;
+        let connection = Connection::dial(&self.connector, &leader.host, leader.port, options).await?;
         *self.connection.lock() = Some((leader.id, connection.clone()));
         Ok(connection)
     }
@@ -219,14 +219,14 @@ const SIZE: usize = 4;
 #[cfg(test)]
 mod tests {
     use strandline_common::ids::Uuid;
-    use strandline_connection::testing::{FakeBroker, doors};
+    use strandline_connection::testing::{FakeBroker, connector};
 
     use super::*;
 
     #[tokio::test]
     async fn requests_at_once_share_one_connection() {
         let controller = FakeBroker::new(1);
-        let connection = ControllerConnection::new(doors(&controller).0, Vec::new());
+        let connection = ControllerConnection::new(connector(&controller).0, Vec::new());
         let leader = Voter { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
         let open = || {
             let options = ConnectionOptions {

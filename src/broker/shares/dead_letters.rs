@@ -143,7 +143,7 @@ impl SharePartitions {
 
     /// Returns batches from the record `first` on, from the log or from the object store; none if it was deleted.
     async fn originals(&self, led: &LedShare, first: Offset) -> Result<Bytes, Obstacle> {
-        let Some(old_segments) = self.partitions.old_segments.as_ref().filter(|_| led.partition.is_remote(first))
+        let Some(remote_segments) = self.partitions.remote_segments.as_ref().filter(|_| led.partition.is_remote(first))
         else {
             // The batch of the last record may continue after it.
             return match led.partition.log_reader().read(first, FULL, Offset::MAX, true) {
@@ -153,7 +153,7 @@ impl SharePartitions {
             };
         };
         let wanted = RemoteFetch { offset: first, max_bytes: FULL, read_committed: false };
-        let found = old_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
+        let found = remote_segments.fetch(&led.partition, wanted).await.map_err(Obstacle::Failed)?;
         // There are none if the store is slow.
         Some(found.records).filter(|records| !records.is_empty()).ok_or(Obstacle::Failed(ErrorCode::REQUEST_TIMED_OUT))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use strandline_common::ids::Uuid;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::MemberId;
-use strandline_coordinator::share::partition::acquire::Wanted;
+use strandline_coordinator::share::partition::acquire::AcquireLimit;
 use strandline_protocol::ErrorCode;
 use strandline_replica::Waiter;
 
@@ -23,7 +23,7 @@ pub(crate) struct ShareFetch<'a> {
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
     pub(crate) partitions: &'a [(Uuid, i32)],
-    pub(crate) wanted: Wanted,
+    pub(crate) wanted: AcquireLimit,
     pub(crate) min_bytes: usize,
     pub(crate) max_bytes: usize,
     pub(crate) max_wait: Duration,
@@ -37,12 +37,12 @@ pub(crate) struct Delivery {
 }
 
 /// A place in the queues of several partitions. It is given up when this value is dropped.
-struct Place {
+struct Waiter {
     waiter: Arc<Waiter>,
     queues: Vec<Arc<LedShare>>,
 }
 
-impl Drop for Place {
+impl Drop for Waiter {
     fn drop(&mut self) {
         self.queues.iter().for_each(|led| led.leave(&self.waiter));
     }
@@ -67,7 +67,7 @@ impl SharePartitions {
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
-        let mut place = Place { waiter: Waiter::new(), queues: Vec::new() };
+        let mut place = Waiter { waiter: Waiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
@@ -113,11 +113,11 @@ impl SharePartitions {
                 }
             };
             if records > 0 && bytes > 0 {
-                let wanted = Wanted { records, ..fetch.wanted };
-                let old = match &self.partitions.old_segments {
-                    Some(old_segments) => tokio::select! {
+                let wanted = AcquireLimit { records, ..fetch.wanted };
+                let old = match &self.partitions.remote_segments {
+                    Some(remote_segments) => tokio::select! {
                         biased;
-                        old = share.read_old(old_segments, bytes) => old,
+                        old = share.read_old(remote_segments, bytes) => old,
                         // A slow store must not hold up the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },

@@ -20,7 +20,7 @@ use strandline_config::{Values, share};
 use strandline_coordinator::ReplyToken;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::Acknowledgement;
-use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, Wanted};
+use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, AcquireLimit};
 use strandline_coordinator::share::partition::{
     DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
 };
@@ -34,7 +34,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::SharePartitions;
 use crate::coordinators::LoadedState;
-use crate::tiered::{OldSegments, RemoteFetch, RemoteRecords};
+use crate::tiered::{RemoteSegments, RemoteFetch, RemoteRecords};
 
 /// How often a change is sent to the share coordinator before its members get an error.
 const ATTEMPTS: usize = 8;
@@ -193,7 +193,7 @@ impl LedShare {
     /// As for a fetch.
     pub(super) async fn read_old(
         &self,
-        old_segments: &OldSegments,
+        remote_segments: &RemoteSegments,
         max_bytes: usize,
     ) -> Result<Option<OldRecords>, ErrorCode> {
         let (offset, read_committed) = {
@@ -201,7 +201,7 @@ impl LedShare {
             (state.machine.next_offset(), state.read_committed)
         };
         let Some(offset) = offset.filter(|offset| self.partition.is_remote(*offset)) else { return Ok(None) };
-        let found = old_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
+        let found = remote_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
         Ok(Some(OldRecords { offset, found }))
     }
 
@@ -209,7 +209,7 @@ impl LedShare {
     pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
-        wanted: Wanted,
+        wanted: AcquireLimit,
         (min_bytes, max_bytes): (usize, usize),
         old: Option<OldRecords>,
     ) -> Result<Option<Haul>, ErrorCode> {

@@ -21,12 +21,12 @@ use strandline_tiered::{
     Local, Outcome, PartitionName, RemoteLogManager, RemoteSegment, RemoteState, StoreError, Task,
 };
 
-use super::{Direction, OldSegments, is_tiered, key_of};
+use super::{Direction, RemoteSegments, is_tiered, key_of};
 use crate::partitions::Partitions;
 
 /// Starts the periodic work, if there is a store.
 pub(crate) fn start(partitions: &Arc<Partitions>) {
-    let Some(old) = partitions.old_segments.clone() else { return };
+    let Some(old) = partitions.remote_segments.clone() else { return };
     let partitions = partitions.clone();
     let (clock, shutdown) = (old.node.clock.clone(), old.node.shutdown.clone());
     let mut turn = clock.busy();
@@ -103,7 +103,7 @@ pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     }
 }
 
-impl OldSegments {
+impl RemoteSegments {
     /// Starts the work on all partitions that need it.
     fn examine(self: &Arc<Self>, partitions: &Arc<Partitions>) {
         for id in self.unopened(partitions) {
@@ -277,7 +277,7 @@ impl OldSegments {
                 self.traffic.count(&name.to_string(), Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
                 match deleted {
                     Ok(_) => Outcome::Deleted,
-                    Err(error) => failed("delete old segments", &error),
+                    Err(error) => failed("delete remote segments", &error),
                 }
             }
             Task::Copy(from) => match self.copy(partition, *from, turn).await {

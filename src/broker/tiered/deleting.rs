@@ -13,7 +13,7 @@ use strandline_common::ids::Uuid;
 use strandline_log::fs::{Durability, SharedFs, read_file, replace_file};
 use strandline_tiered::{PartitionName, names};
 
-use super::{Direction, OldSegments};
+use super::{Direction, RemoteSegments};
 
 /// The file with the folders of deleted topics, one a line.
 const FILE: &str = "deleted-tiered-topics";
@@ -48,7 +48,7 @@ impl DeletedTopics {
     }
 }
 
-impl OldSegments {
+impl RemoteSegments {
     /// Notes that a topic was deleted. Blocks on the disk.
     pub(crate) fn topic_deleted(&self, topic: &str, topic_id: Uuid) {
         let cluster_id = self.node.cluster_id.to_string();
@@ -70,9 +70,9 @@ impl OldSegments {
             match deleted {
                 // An upload may have ended in between, so the folder is looked at once more.
                 Ok(0) => self.deleted.change(|folders| _ = folders.remove(&folder)),
-                Ok(objects) => tracing::info!(folder, objects, "deleted the old segments of a deleted topic"),
+                Ok(objects) => tracing::info!(folder, objects, "deleted the remote segments of a deleted topic"),
                 Err(error) => {
-                    tracing::warn!(folder, %error, "could not delete the old segments of a deleted topic yet");
+                    tracing::warn!(folder, %error, "could not delete the remote segments of a deleted topic yet");
                 }
             }
         }

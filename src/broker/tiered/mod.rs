@@ -1,11 +1,11 @@
-//! Old segments in an object store: this broker copies those of the partitions that it leads, and reads any.
+//! Remote segments in an object store: this broker copies those of the partitions that it leads, and reads any.
 //!
 //! | to know | read |
 //! |---|---|
 //! | what is copied and deleted next | [`manager`](strandline_tiered::manager), a state machine; `copying` carries its tasks out |
 //! | how a fetch gets records from the store | `reading`, through a `cache` |
 //! | which segments a partition has in the store | `states` |
-//! | how a log without records continues behind the store | `starting` |
+//! | how a log without records continues after the store | `starting` |
 //! | how reads outlast the requests of clients | `loading` |
 //! | how much is transferred | `traffic` |
 
@@ -52,8 +52,8 @@ fn key_of(partition: &Partition) -> Key {
     (partition.topic_id(), partition.id().partition)
 }
 
-/// The old segments in the object store.
-pub(super) struct OldSegments {
+/// The remote segments in the object store.
+pub(super) struct RemoteSegments {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     files: Files,
@@ -77,7 +77,7 @@ pub fn is_tiered(image: &Image, topic: &str) -> bool {
     image.topic_config(topic, topic_key::REMOTE_STORAGE_ENABLE.name()) == Some("true")
 }
 
-/// Checks that a broker without an object store has no tiered topics, whose old records it could not read.
+/// Checks that a broker without an object store has no tiered topics, whose remote records it could not read.
 ///
 /// # Errors
 /// A sentence with such a topic.
@@ -85,25 +85,25 @@ pub(super) fn check_topics(image: &Image) -> Result<(), String> {
     match image.configured(ResourceType::Topic).find(|topic| is_tiered(image, topic)) {
         None => Ok(()),
         Some(topic) => Err(format!(
-            "topic {topic} has old records in an object store: set remote.log.storage.system.enable=true and object.store.url"
+            "topic {topic} has remote records in an object store: set remote.log.storage.system.enable=true and object.store.url"
         )),
     }
 }
 
-impl std::fmt::Debug for OldSegments {
+impl std::fmt::Debug for RemoteSegments {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OldSegments").field("store", &self.files.url()).finish_non_exhaustive()
+        f.debug_struct("RemoteSegments").field("store", &self.files.url()).finish_non_exhaustive()
     }
 }
 
-impl OldSegments {
+impl RemoteSegments {
     /// Creates the access to a store. The cache is in the log dir.
     pub(super) fn new(
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
         store: Store,
         (fs, dir): (SharedFs, std::path::PathBuf),
-    ) -> OldSegments {
+    ) -> RemoteSegments {
         let (files, values) = (Files::new(store), node.values());
         let size = |value: i64| u64::try_from(value).unwrap_or(0);
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
@@ -115,7 +115,7 @@ impl OldSegments {
         );
         let place = (fs.clone(), dir.clone());
         let cache = SegmentCache::new(files.clone(), place, limits, node.shutdown.clone(), traffic.clone());
-        OldSegments {
+        RemoteSegments {
             cache,
             traffic,
             states: States::new(node.clone(), metadata.clone(), files.clone()),

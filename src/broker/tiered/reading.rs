@@ -12,7 +12,7 @@ use strandline_record::batches;
 use strandline_replica::Partition;
 use strandline_tiered::{RemoteLog, RemoteSegment, RemoteState, StoreError};
 
-use super::{Direction, OldSegments};
+use super::{Direction, RemoteSegments};
 
 /// How long a response waits for the store if it has records of other partitions. This is enough for the cache and for a
 /// folder. A read that takes longer goes on, and the next request gets its result.
@@ -38,7 +38,7 @@ pub(crate) struct RemoteFetch {
     pub(crate) read_committed: bool,
 }
 
-impl OldSegments {
+impl RemoteSegments {
     /// Returns records that are only in the store. They are empty if the store is slower than `remote.fetch.max.wait.ms`, or
     /// the quota is exceeded. The consumer then asks again.
     ///
@@ -149,7 +149,7 @@ impl OldSegments {
     /// Returns the first record with the largest timestamp in the store.
     ///
     /// # Errors
-    /// As [`OldSegments::find_time`].
+    /// As [`RemoteSegments::find_time`].
     pub(crate) async fn largest_timestamp(
         &self,
         partition: &Partition,
@@ -162,7 +162,7 @@ impl OldSegments {
     /// counts by the share of its offsets.
     ///
     /// # Errors
-    /// As [`OldSegments::find_time`].
+    /// As [`RemoteSegments::find_time`].
     pub(crate) async fn remote_size(&self, partition: &Partition, deadline: Duration) -> Result<i64, ErrorCode> {
         let (start, end) = (partition.log_start_offset(), partition.local_log_start_offset());
         if start >= end {
@@ -180,7 +180,7 @@ impl OldSegments {
     /// Returns the offset after the last record in the store, and the epoch of that record; `None` if there is none.
     ///
     /// # Errors
-    /// As [`OldSegments::find_time`].
+    /// As [`RemoteSegments::find_time`].
     pub(crate) async fn copied_to(
         &self,
         partition: &Partition,

@@ -1,4 +1,4 @@
-//! Lets a log without records continue behind those in the store.
+//! Lets a log without records continue after those in the store.
 //!
 //! A leader without records may have lost its disk, or belong to a restored topic. It must not begin again at offset 0, so
 //! it serves no request until it has read the store once in its leader epoch. A request may be for other partitions too,
@@ -15,7 +15,7 @@ use strandline_replica::{Partition, PartitionSpec};
 use strandline_tiered::{PartitionName, RemoteLog, RemoteState, StoreError};
 
 use super::loading::{self, Loading};
-use super::{Key, OldSegments};
+use super::{Key, RemoteSegments};
 
 /// How the logs of leaders without records begin. A start is `None` if the store has no records either.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Starts {
     }
 }
 
-impl OldSegments {
+impl RemoteSegments {
     /// Returns how the log of a leader begins if its folder is missing; `None` if the store has no records of it.
     ///
     /// # Errors
@@ -47,7 +47,7 @@ impl OldSegments {
         self.start(&spec.id, spec.topic_id, spec.leader_epoch).await
     }
 
-    /// Lets the open log of a leader continue behind the store, if only the store has records.
+    /// Lets the open log of a leader continue after the store, if only the store has records.
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the store is slow, or if the store or the disk cannot be read.
@@ -62,7 +62,7 @@ impl OldSegments {
         let (working, now) = (partition.clone(), self.node.clock.now());
         let continued = self.node.shutdown.blocking(move || working.continue_behind(&start, now)).await;
         continued.unwrap_or(Ok(())).map_err(|error| {
-            tracing::error!(partition = %partition.id(), %error, "could not continue a log behind the object store");
+            tracing::error!(partition = %partition.id(), %error, "could not continue a log after the object store");
             ErrorCode::KAFKA_STORAGE_ERROR
         })
     }
@@ -107,7 +107,7 @@ impl OldSegments {
         }
     }
 
-    /// Begins to read how a log continues behind the store.
+    /// Begins to read how a log continues after the store.
     fn load_start(self: &Arc<Self>, name: PartitionName, epoch: LeaderEpoch) -> Loading<Option<LogStart>> {
         let (this, key) = (self.clone(), (name.topic_id, name.partition));
         loading::spawn(&self.node.shutdown, async move {

@@ -329,7 +329,7 @@ async fn a_limit_below_a_batch_gets_single_batches_without_failed_reads() {
                 assert_eq!(found, [offset], "limit {limit}, {properties:?}");
             }
         }
-        let old = world.broker().partitions.old_segments.clone().unwrap();
+        let old = world.broker().partitions.remote_segments.clone().unwrap();
         let counts = old.traffic().counts();
         assert_eq!(counts["flights"][Direction::Read as usize].errors, 0, "{properties:?}");
     }
@@ -386,7 +386,7 @@ async fn a_limit_slows_reads_down() {
     world.work().await;
     let has_records = async |offset| !world.fetch(offset).await.records.unwrap().is_empty();
     assert!(has_records(0).await);
-    assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only old records are limited");
+    assert_eq!((has_records(3).await, has_records(6).await), (false, true), "only remote records are limited");
     world.clock.advance(Duration::from_secs(100));
     assert!(has_records(3).await);
 }

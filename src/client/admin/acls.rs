@@ -32,7 +32,7 @@ impl Admin {
             .await?;
         let mut results = response.results.into_iter();
         let each = acls.iter().map(|acl| {
-            let context = || format!("create the access control entry for {}", acl.principal);
+            let context = || format!("create the ACL for {}", acl.principal);
             let result = match results.next() {
                 Some(result) => outcome(result.error_code, result.error_message.as_ref(), context, ()),
                 None => Err(unanswered(context())),
@@ -86,7 +86,7 @@ impl Admin {
         let response = self
             .ask_until(&request, |response| response.filter_results.first().map(|result| result.error_code))
             .await?;
-        let context = || "delete access control entries".to_owned();
+        let context = || "delete ACLs".to_owned();
         let result = response.filter_results.into_iter().next().ok_or_else(|| unanswered(context()))?;
         outcome(result.error_code, result.error_message.as_ref(), context, ())?;
         let mut deleted = Vec::new();

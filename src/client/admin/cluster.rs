@@ -7,7 +7,7 @@ use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
 
 use super::{Admin, Each, outcome};
 use crate::metadata::BrokerView;
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 use crate::{Result, offsets};
 
 /// The first version of DescribeCluster that can return fenced brokers.
@@ -71,7 +71,7 @@ impl Admin {
     /// The errors of the request.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(Wanted::Topics(&[]), false)).await?;
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false)).await?;
         let mut brokers: Vec<_> = view.brokers.values().cloned().collect();
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })

@@ -6,7 +6,7 @@
 //! | [`configs`] | describe and alter configs |
 //! | [`groups`] | list, describe and delete groups; their offsets |
 //! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
-//! | [`acls`] | create, describe and delete access control entries |
+//! | [`acls`] | create, describe and delete ACLs |
 //! | [`users`] | describe and delete users, set their passwords |
 //! | [`quotas`] | describe and alter quotas |
 //! | [`delegation_tokens`] | create, renew, expire and describe delegation tokens |
@@ -54,7 +54,7 @@ use strandline_protocol::{ErrorCode, Request, Str};
 use super::config::NetworkConfig;
 use super::network::Network;
 use super::offsets::{self, ListedOffset};
-use super::{ClientError, Doors, Result};
+use super::{ClientError, Connector, Result};
 
 /// The result for each item of a call.
 pub type Each<K, T> = Vec<(K, Result<T>)>;
@@ -74,9 +74,9 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(doors: Doors, values: &Values) -> Result<Admin> {
-        let connections = NetworkConfig::new(&doors, values)?;
-        let network = Network::new(doors, connections);
+    pub fn new(connector: Connector, values: &Values) -> Result<Admin> {
+        let connections = NetworkConfig::new(&connector, values)?;
+        let network = Network::new(connector, connections);
         let timeout = values.get(client::admin::DEFAULT_API_TIMEOUT_MS).max(0) as u64;
         Ok(Admin::with_network(network, Duration::from_millis(timeout)))
     }
@@ -152,7 +152,7 @@ impl Admin {
     async fn ask_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         offsets::retrying(&self.network, self.timeout, || async {
             if !self.network.view().brokers.contains_key(&node) {
-                self.network.refresh(super::network::Wanted::Topics(&[]), false).await?;
+                self.network.refresh(super::network::MetadataScope::Topics(&[]), false).await?;
             }
             self.network.call(node, request).await
         })

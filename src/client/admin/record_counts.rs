@@ -157,7 +157,7 @@ impl Admin {
         });
         tokio::select! {
             () = counting => {}
-            () = self.network.doors().clock.sleep(within) => {}
+            () = self.network.connector().clock.sleep(within) => {}
         }
         let count = |range: &OffsetRange| {
             let (_, start, end) = range;

@@ -59,7 +59,7 @@ impl Admin {
             let wanted = HashMap::from([(name, which)]);
             let found = tokio::select! {
                 found = self.list_offsets(&wanted) => found.unwrap_or_default(),
-                () = self.network.doors().clock.sleep(PATIENCE) => HashMap::new(),
+                () = self.network.connector().clock.sleep(PATIENCE) => HashMap::new(),
             };
             found.into_values().next().map(|listed| (index, listed.offset))
         });
@@ -73,7 +73,7 @@ impl Admin {
                 held.entry(*node).or_default().push(index);
             }
         }
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         let asking = held.into_iter().map(|(node, partitions)| async move {
             let answer = tokio::select! {
                 answer = self.log_ends_at(node, &topic.name, partitions) => answer.unwrap_or_default(),

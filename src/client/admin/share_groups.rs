@@ -16,7 +16,7 @@ use strandline_protocol::messages::share_group_describe::{Member, ShareGroupDesc
 
 use super::groups::{GroupDescription, GroupMember};
 use super::{Admin, outcome, unanswered};
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 use crate::offsets::{self, CommittedOffset, group_error};
 use crate::{ClientError, Result};
 
@@ -83,7 +83,7 @@ impl Admin {
         let mut jobs = self.stored_jobs(id).await?;
         tokio::select! {
             () = self.count_jobs(id, &mut jobs) => {}
-            () = self.network.doors().clock.sleep(COUNTING) => {}
+            () = self.network.connector().clock.sleep(COUNTING) => {}
         }
         Ok(jobs)
     }
@@ -129,7 +129,7 @@ impl Admin {
         let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
         names.sort_unstable();
         names.dedup();
-        let Ok(view) = self.network.refresh(Wanted::Topics(&names), false).await else { return };
+        let Ok(view) = self.network.refresh(MetadataScope::Topics(&names), false).await else { return };
         let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
         for name in jobs.keys() {
             let (topic, index) = (view.topics.get(name.topic.as_str()), usize::try_from(name.partition).ok());

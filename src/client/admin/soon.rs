@@ -24,7 +24,7 @@ impl Admin {
         });
         tokio::select! {
             () = looking => {}
-            () = self.network.doors().clock.sleep(within) => {}
+            () = self.network.connector().clock.sleep(within) => {}
         }
         found
     }

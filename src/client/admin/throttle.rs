@@ -19,7 +19,7 @@ use super::configs::{Alteration, Resource};
 use super::reassign::Reassignment;
 use super::{Admin, Each};
 use crate::Result;
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 
 const LEADER_RATE: &str = "leader.replication.throttled.rate";
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
@@ -47,7 +47,7 @@ impl Admin {
         let moving = self.list_reassignments(None).await?;
         let names: BTreeSet<&str> = targets.iter().map(|(partition, _)| partition.topic.as_str()).collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Into::into).collect();
-        let view = self.network().refresh(Wanted::Topics(&names), false).await?;
+        let view = self.network().refresh(MetadataScope::Topics(&names), false).await?;
         let holders = |id: &TopicPartition| {
             view.partition(&id.topic, id.partition).map(|partition| partition.replicas.clone()).unwrap_or_default()
         };
@@ -67,7 +67,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request; the result has the error of each topic and broker.
     pub async fn lift_throttles(&self, topics: &[String]) -> Result<Each<Resource, ()>> {
-        let view = self.network().refresh(Wanted::Topics(&[]), false).await?;
+        let view = self.network().refresh(MetadataScope::Topics(&[]), false).await?;
         let delete = |keys: [&str; 2]| keys.map(|key| Alteration::Delete(key.to_owned())).to_vec();
         let brokers: BTreeSet<NodeId> = view.brokers.keys().copied().collect();
         let brokers = brokers.into_iter().map(|id| (Resource::Broker(Some(id)), delete([LEADER_RATE, FOLLOWER_RATE])));

@@ -14,7 +14,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{Admin, Each, outcome, unanswered};
 use crate::metadata::TopicView;
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
@@ -141,7 +141,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<Arc<TopicView>>> {
-        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(Wanted::All, false)).await?;
+        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::All, false)).await?;
         let mut topics: Vec<_> = view.topics.values().filter(|topic| internal || !topic.internal).cloned().collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
@@ -154,7 +154,7 @@ impl Admin {
     pub async fn describe_topics(&self, names: &[String]) -> Result<Each<String, Arc<TopicView>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(Wanted::Topics(&topics), false))
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&topics), false))
                 .await?;
         let each = names.iter().map(|name| {
             let error = view.errors.get(name.as_str()).copied();
@@ -229,7 +229,7 @@ impl Admin {
         let mut topics: Vec<Arc<str>> = before.iter().map(|(partition, _)| Arc::from(&*partition.topic)).collect();
         topics.sort();
         topics.dedup();
-        let view = self.network.refresh(Wanted::Topics(&topics), false).await?;
+        let view = self.network.refresh(MetadataScope::Topics(&topics), false).await?;
         let mut again = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();
         for (partition, offset) in before {

@@ -15,7 +15,7 @@ use strandline_protocol::messages::write_txn_markers::{
 use strandline_protocol::{ErrorCode, Request};
 
 use super::{Admin, Each, outcome, unanswered};
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 use crate::offsets;
 use crate::producer::coordinator::find_coordinator;
 use crate::{ClientError, Result};
@@ -86,7 +86,7 @@ impl Admin {
         producers: &[ProducerId],
     ) -> Result<Vec<TransactionListing>> {
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(Wanted::Topics(&[]), false)).await?;
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false)).await?;
         let request = ListTransactionsRequest {
             state_filters: states.iter().map(|state| state.as_str().into()).collect(),
             producer_id_filters: producers.to_vec(),
@@ -218,7 +218,7 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || async {
             let context =
                 || format!("abort the transaction of producer {} in {}", hanging.producer_id, hanging.partition);
-            let view = self.network.refresh(Wanted::Topics(&topics), false).await?;
+            let view = self.network.refresh(MetadataScope::Topics(&topics), false).await?;
             let leader = view.leader(topic, *partition);
             let (leader, _) = leader.ok_or_else(|| ClientError::kafka(ErrorCode::LEADER_NOT_AVAILABLE, context()))?;
             let response = self.network.call(leader, &request).await?;
@@ -232,7 +232,7 @@ impl Admin {
     /// Returns the open transactions in partitions of these topics, or of all topics.
     pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
-        let wanted = || if names.is_empty() { Wanted::All } else { Wanted::Topics(&names) };
+        let wanted = || if names.is_empty() { MetadataScope::All } else { MetadataScope::Topics(&names) };
         let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted(), false)).await?;
         if let Some((name, code)) = names.iter().find_map(|name| Some((name, view.errors.get(name)?))) {
             return Err(ClientError::kafka(*code, format!("topic {name}")));
@@ -277,7 +277,7 @@ impl Admin {
     async fn ask_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
         let node = find_coordinator(&self.network, id).await?;
         if !self.network.view().brokers.contains_key(&node) {
-            self.network.refresh(Wanted::Topics(&[]), false).await?;
+            self.network.refresh(MetadataScope::Topics(&[]), false).await?;
         }
         self.network.call(node, request).await
     }

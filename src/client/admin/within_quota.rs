@@ -17,7 +17,7 @@ impl Admin {
         items: &[I],
         ask: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<Each<String, T>>>,
     ) -> Result<Each<String, T>> {
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + self.timeout;
         let mut each = ask(self, items.to_vec()).await?;
         loop {

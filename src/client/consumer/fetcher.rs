@@ -23,7 +23,7 @@ use super::session::{Ask, FetchSession, Marks, Step};
 use super::subscription::Assignment;
 use crate::config::ConsumerConfig;
 use crate::metadata::BrokerView;
-use crate::network::{Network, Purpose, Wanted};
+use crate::network::{Network, Purpose, MetadataScope};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
@@ -63,7 +63,7 @@ impl Fetcher {
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.network.doors().clock.monotonic()
+        self.network.connector().clock.monotonic()
     }
 
     /// Requests metadata in the background: of all topics, or of these.
@@ -72,14 +72,14 @@ impl Fetcher {
             return;
         }
         let this = self.clone();
-        self.network.doors().spawn(async move {
-            let wanted = topics.as_deref().map_or(Wanted::All, Wanted::Topics);
+        self.network.connector().spawn(async move {
+            let wanted = topics.as_deref().map_or(MetadataScope::All, MetadataScope::Topics);
             if let Err(error) = this.network.refresh(wanted, this.config.allow_auto_create).await {
                 tracing::debug!(%error, "could not refresh the metadata");
                 if error.is_refusal() {
                     this.assignment.lock().fail_all(error);
                 }
-                this.network.doors().clock.sleep(this.config.retry.first).await;
+                this.network.connector().clock.sleep(this.config.retry.first).await;
             }
             this.refreshing.store(false, Ordering::Release);
             this.arrived.notify_one();
@@ -163,7 +163,7 @@ impl Fetcher {
             return;
         }
         let this = self.clone();
-        self.network.doors().spawn(async move {
+        self.network.connector().spawn(async move {
             let result = this.exchange(node, &requested).await;
             match result {
                 Ok(response) => this.answered(node, &requested, response),
@@ -336,7 +336,7 @@ impl Fetcher {
             if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.from_leader {
                 tracing::info!(partition = %requested.name, offset = requested.ask.from, "the offset is out of range");
                 if partition.out_of_range() {
-                    failure = partition.reset(self.config.offset_reset, self.network.doors().clock.now()).err();
+                    failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
                 }
             } else if !requested.from_leader {
                 // The next fetch goes to the leader, at once.
@@ -366,7 +366,7 @@ impl Fetcher {
 #[cfg(test)]
 mod tests {
     use strandline_config::Scope;
-    use strandline_connection::testing::{FakeBroker, doors, values, while_time_passes};
+    use strandline_connection::testing::{FakeBroker, connector, values, while_time_passes};
 
     use super::super::tests::{logs, name, serve};
     use super::*;
@@ -378,11 +378,11 @@ mod tests {
     async fn concurrent_fetches_request_a_partition_once() {
         let broker = FakeBroker::new(1);
         serve(&broker, logs(&[(0, 8)]));
-        let (doors, clock) = doors(&broker);
+        let (connector, clock) = connector(&broker);
         let values = values(Scope::Consumer, &[]);
-        let config = NetworkConfig::new(&doors, &values).unwrap();
-        let network = Network::new(doors, config);
-        network.refresh(Wanted::All, false).await.unwrap();
+        let config = NetworkConfig::new(&connector, &values).unwrap();
+        let network = Network::new(connector, config);
+        network.refresh(MetadataScope::All, false).await.unwrap();
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         assignment.lock().set([name(0)]);
         assignment.lock().get_mut(&name(0)).unwrap().found(0, -1);

@@ -25,7 +25,7 @@ use super::member::plan::{Assigned, Plan};
 use super::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
 use crate::config::ConsumerConfig;
 use crate::metadata::ClusterView;
-use crate::network::{Network, Purpose, Wanted};
+use crate::network::{Network, Purpose, MetadataScope};
 use crate::offsets::{self, CommittedOffset, Committer};
 use crate::{ClientError, Result};
 
@@ -86,7 +86,7 @@ impl Group {
     /// Advances the membership during a poll: see [`Membership::poll`].
     pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> Step {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.task = Some(self.link.network.doors().spawn(self.link.clone().run()));
+            self.task = Some(self.link.network.connector().spawn(self.link.clone().run()));
         }
         self.link.handle(|member, now| member.poll(topics, view, now))
     }
@@ -115,7 +115,7 @@ impl Link {
 
     /// Like [`Link::handle`], for an event with a result of its own.
     fn handle_with<T>(&self, event: impl FnOnce(&mut dyn Membership, Duration) -> (T, Step)) -> (T, Step) {
-        let now = self.network.doors().clock.monotonic();
+        let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         let (result, mut step) = event(&mut *state.member, now);
         let is_earlier = step.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
@@ -136,7 +136,7 @@ impl Link {
 
     /// Notes that the caller's poll has ended.
     pub(super) fn poll_ended(&self) {
-        self.state.lock().member.idle_since(Some(self.network.doors().clock.monotonic()));
+        self.state.lock().member.idle_since(Some(self.network.connector().clock.monotonic()));
     }
 
     /// Returns topics of other members whose partitions the member must watch.
@@ -150,7 +150,7 @@ impl Link {
     }
 
     async fn run(self: Arc<Self>) {
-        let clock = self.network.doors().clock.clone();
+        let clock = self.network.connector().clock.clone();
         let mut pending = FuturesUnordered::new();
         loop {
             let (outgoing, wake_at) = {
@@ -264,7 +264,7 @@ impl Link {
         // The coordinator answers when all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
         let logged = async {
-            self.network.doors().clock.sleep(PATIENCE).await;
+            self.network.connector().clock.sleep(PATIENCE).await;
             self.log_awaited_members(&request.member_id).await;
             std::future::pending::<Infallible>().await
         };
@@ -277,7 +277,7 @@ impl Link {
     /// Computes the assignment of all members, for their leader.
     async fn assign(&self, plan: &Plan) -> Result<Assigned> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
-        let view = self.network.refresh(Wanted::Topics(&topics), self.config.allow_auto_create).await?;
+        let view = self.network.refresh(MetadataScope::Topics(&topics), self.config.allow_auto_create).await?;
         let count = |name: &Arc<str>| Some((name.to_string(), view.topics.get(name)?.partitions.len()));
         Ok(plan.assign(topics.iter().filter_map(count).collect()))
     }
@@ -320,7 +320,7 @@ impl Link {
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         within: Duration,
     ) -> Result<()> {
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         let began = clock.monotonic();
         while !offsets.is_empty() {
             self.check_membership()?;

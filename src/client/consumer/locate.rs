@@ -18,9 +18,9 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::fetcher::Fetcher;
-use super::subscription::{Parted, Partition, Place};
+use super::subscription::{Parted, Partition, Position};
 use crate::config::OffsetReset;
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 use crate::{ClientError, Result, offsets};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
@@ -51,9 +51,9 @@ impl Fetcher {
             }
             let sought = (TopicPartition::clone(&partition.name), partition.stamp);
             match partition.place {
-                Place::Unknown => unknown.push(sought),
-                Place::Reset(timestamp) => resets.push((sought, timestamp)),
-                Place::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
+                Position::Unknown => unknown.push(sought),
+                Position::Reset(timestamp) => resets.push((sought, timestamp)),
+                Position::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.is_doubtful(leader_epoch) => {
                         let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
                         doubtful.push(Doubtful { sought, from, epoch, leader, leader_epoch });
@@ -83,7 +83,7 @@ impl Fetcher {
         F: Future<Output = ()> + Send + 'static,
     {
         let (this, search) = (self.clone(), search(self.clone()));
-        self.network.doors().spawn(async move {
+        self.network.connector().spawn(async move {
             search.await;
             for (name, stamp) in &sought {
                 if let Some(partition) = this.assignment.lock().unchanged(name, *stamp) {
@@ -133,7 +133,7 @@ impl Fetcher {
             Ok(committed) => committed,
             Err(error) => return unknown.iter().for_each(|sought| self.not_located(sought, error.clone())),
         };
-        let now = self.network.doors().clock.now();
+        let now = self.network.connector().clock.now();
         for sought in &unknown {
             self.settle(sought, |partition| match committed.get(&sought.0) {
                 Some(committed) => {
@@ -151,7 +151,7 @@ impl Fetcher {
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
             let topics: Vec<Arc<str>> = topics.into_iter().map(Arc::from).collect();
-            let _ = self.network.refresh(Wanted::Topics(&topics), false).await;
+            let _ = self.network.refresh(MetadataScope::Topics(&topics), false).await;
         }
         let wanted: Vec<_> = resets.iter().map(|((name, _), timestamp)| (name.clone(), *timestamp)).collect();
         let stamps: HashMap<_, _> = resets.into_iter().map(|(sought, _)| sought).collect();
@@ -258,7 +258,7 @@ impl Fetcher {
 
     fn compared(&self, doubtful: &Doubtful, answer: &EpochEndOffset) {
         let name = &doubtful.sought.0;
-        let now = self.network.doors().clock.now();
+        let now = self.network.connector().clock.now();
         self.settle(&doubtful.sought, |partition| {
             let end = if answer.leader_epoch < 0 { -1 } else { answer.end_offset };
             match partition.compared(doubtful.from, doubtful.leader_epoch, end) {

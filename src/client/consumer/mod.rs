@@ -49,7 +49,7 @@ use tokio::sync::Notify;
 use super::config::{ConsumerConfig, NetworkConfig};
 use super::network::Network;
 use super::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
-use super::{ClientError, Doors, Result};
+use super::{ClientError, Connector, Result};
 
 pub use batch::FetchedBatch;
 use commit::LastCommit;
@@ -57,7 +57,7 @@ use fetcher::Fetcher;
 use group::Group;
 use rebalance::Polling;
 use silence::Silence;
-use subscription::{Assignment, Place, Subscription};
+use subscription::{Assignment, Position, Subscription};
 
 /// A change of a consumer's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,10 +114,10 @@ impl Consumer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(doors: Doors, values: &Values) -> Result<Consumer> {
+    pub fn new(connector: Connector, values: &Values) -> Result<Consumer> {
         let config = Arc::new(ConsumerConfig::new(values)?);
-        let connections = NetworkConfig::new(&doors, values)?;
-        let network = Network::new(doors, connections);
+        let connections = NetworkConfig::new(&connector, values)?;
+        let network = Network::new(connector, connections);
         let (assignment, arrived) = (Arc::new(Mutex::new(Assignment::default())), Arc::new(Notify::new()));
         let group = config
             .group_id
@@ -125,7 +125,7 @@ impl Consumer {
             .map(|id| Group::new(network.clone(), config.clone(), id, arrived.clone()))
             .transpose()?;
         let fetcher = Fetcher::new(network.clone(), config.clone(), assignment.clone(), arrived.clone());
-        let next_commit = network.doors().clock.monotonic() + config.auto_commit.unwrap_or_default();
+        let next_commit = network.connector().clock.monotonic() + config.auto_commit.unwrap_or_default();
         Ok(Consumer {
             network,
             assignment,
@@ -157,7 +157,7 @@ impl Consumer {
     }
 
     fn now(&self) -> Duration {
-        self.network.doors().clock.monotonic()
+        self.network.connector().clock.monotonic()
     }
 
     /// Subscribes to these topics, whose partitions are shared with the other members of `group.id`.
@@ -237,7 +237,7 @@ impl Consumer {
             let before = assignment.names();
             assignment.set(partitions.iter().map(|(name, _)| name.clone()));
             for (name, offset) in partitions.iter().filter(|(name, _)| !before.contains(name)) {
-                assignment.seek(name, offset.map_or(Place::Reset(EARLIEST), Place::At));
+                assignment.seek(name, offset.map_or(Position::Reset(EARLIEST), Position::At));
             }
         }
         self.fetcher.drive();
@@ -320,7 +320,7 @@ impl Consumer {
             let rest = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
             tokio::select! {
                 () = self.arrived.notified() => {}
-                () = self.network.doors().clock.sleep(rest) => {}
+                () = self.network.connector().clock.sleep(rest) => {}
             }
         }
     }
@@ -380,7 +380,7 @@ impl Consumer {
         if self.closed {
             return;
         }
-        let clock = self.network.doors().clock.clone();
+        let clock = self.network.connector().clock.clone();
         tokio::select! {
             () = async {
                 // Leaving takes time too, and the other members wait for it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 
-use super::subscription::Place;
+use super::subscription::Position;
 use super::{Consumer, not_assigned};
 use crate::offsets::{CommittedOffset, EARLIEST, LATEST};
 use crate::{ClientError, Result};
@@ -24,7 +24,7 @@ impl Consumer {
         if offset < 0 {
             return Err(ClientError::invalid(format!("the offset is {offset}: it must be at least 0")));
         }
-        self.set_place(partition, Place::At(offset))
+        self.set_place(partition, Position::At(offset))
     }
 
     /// Continues at the first available record; without partitions, in all.
@@ -57,10 +57,10 @@ impl Consumer {
 
     fn seek_all(&mut self, partitions: &[TopicPartition], timestamp: Timestamp) -> Result<()> {
         let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
-        all.iter().try_for_each(|partition| self.set_place(partition, Place::Reset(timestamp)))
+        all.iter().try_for_each(|partition| self.set_place(partition, Position::Reset(timestamp)))
     }
 
-    fn set_place(&mut self, partition: &TopicPartition, place: Place) -> Result<()> {
+    fn set_place(&mut self, partition: &TopicPartition, place: Position) -> Result<()> {
         self.check_open()?;
         if !self.assignment.lock().seek(partition, place) {
             return Err(not_assigned(partition));
@@ -118,8 +118,8 @@ impl Consumer {
                     return Err(error);
                 }
                 match assignment.get(partition).ok_or_else(|| not_assigned(partition))?.place {
-                    Place::At(offset) => return Ok(offset),
-                    Place::Unknown | Place::Reset(_) => {}
+                    Position::At(offset) => return Ok(offset),
+                    Position::Unknown | Position::Reset(_) => {}
                 }
             }
             self.fetcher.drive();
@@ -130,7 +130,7 @@ impl Consumer {
             }
             tokio::select! {
                 () = self.arrived.notified() => {}
-                () = self.network.doors().clock.sleep(left.min(Duration::from_millis(100))) => {}
+                () = self.network.connector().clock.sleep(left.min(Duration::from_millis(100))) => {}
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::Consumer;
-use super::subscription::{Partition, Place};
+use super::subscription::{Partition, Position};
 use crate::config::OffsetReset;
 use crate::doctor::{Code, Finding, Question, Reader, Severity, examine};
 
@@ -118,7 +118,7 @@ impl Consumer {
             assignment.iter().filter(|partition| is_one(partition)).map(|partition| (*partition.name).clone()).collect()
         };
         let position =
-            |partition: &Partition| if let Place::At(offset) = partition.place { Some(offset) } else { None };
+            |partition: &Partition| if let Position::At(offset) = partition.place { Some(offset) } else { None };
         Reader {
             positions: assignment.iter().map(|one| ((*one.name).clone(), position(one))).collect(),
             paused: names(&|partition| partition.paused && !self.silence.has_received),
@@ -136,10 +136,10 @@ impl Consumer {
         topics.sort();
         topics.dedup();
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
-        let (doors, config) = (self.network.doors().clone(), self.network.config().clone());
-        self.network.doors().spawn(async move {
+        let (connector, config) = (self.network.connector().clone(), self.network.config().clone());
+        self.network.connector().spawn(async move {
             let question = Question { topics, group, reader: Some(reader.clone()) };
-            let report = examine(&doors, &config, &question).await;
+            let report = examine(&connector, &config, &question).await;
             let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();
             if !reasons.is_empty() {
                 let texts: Vec<&str> = reasons.iter().map(|finding| finding.text.as_str()).collect();
@@ -166,7 +166,7 @@ mod tests {
     use parking_lot::Mutex;
     use strandline_common::clock::ManualClock;
     use strandline_config::Scope;
-    use strandline_connection::testing::{Answer, FakeBroker, all_versions, doors, values, while_time_passes};
+    use strandline_connection::testing::{Answer, FakeBroker, all_versions, connector, values, while_time_passes};
     use strandline_protocol::ApiKey;
     use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 
@@ -189,8 +189,8 @@ mod tests {
             versions.api_keys.retain(|api| known.contains(&api.api_key));
             Answer::Reply(versions)
         });
-        let (doors, clock) = doors(&broker);
-        let mut consumer = Consumer::new(doors, &values(Scope::Consumer, configs)).unwrap();
+        let (connector, clock) = connector(&broker);
+        let mut consumer = Consumer::new(connector, &values(Scope::Consumer, configs)).unwrap();
         consumer.assign([name(0)]).unwrap();
         (consumer, clock)
     }

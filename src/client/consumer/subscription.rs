@@ -59,7 +59,7 @@ impl Subscription {
 
 /// The position in a partition.
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum Position {
     /// Unknown: the group may have a committed offset.
     Unknown,
     /// To be looked up by time.
@@ -71,7 +71,7 @@ pub(super) enum Place {
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) name: Arc<TopicPartition>,
-    pub(super) place: Place,
+    pub(super) place: Position,
     /// The leader epoch of the record before the position; -1 if it is not known.
     pub(super) leader_epoch: LeaderEpoch,
     /// Changes when the position is set from outside.
@@ -143,7 +143,7 @@ impl Assignment {
         let stamp = self.stamps;
         self.partitions.entry(name.clone()).or_insert_with(|| Partition {
             name: Arc::new(name),
-            place: Place::Unknown,
+            place: Position::Unknown,
             leader_epoch: -1,
             stamp,
             paused: false,
@@ -224,7 +224,7 @@ impl Assignment {
     }
 
     /// Sets a partition's position and drops its fetched records. Returns `false` if it is not assigned.
-    pub(super) fn seek(&mut self, name: &TopicPartition, place: Place) -> bool {
+    pub(super) fn seek(&mut self, name: &TopicPartition, place: Position) -> bool {
         let Some(partition) = self.partitions.get_mut(name) else { return false };
         self.stamps += 1;
         self.errors.remove(name);
@@ -235,7 +235,7 @@ impl Assignment {
         partition.leader_epoch = -1;
         (partition.preferred, partition.reset_by) = (None, None);
         (partition.failures, partition.not_before) = (0, Duration::ZERO);
-        partition.fetch_from = if let Place::At(offset) = place { offset } else { -1 };
+        partition.fetch_from = if let Position::At(offset) = place { offset } else { -1 };
         partition.place = place;
         true
     }
@@ -243,7 +243,7 @@ impl Assignment {
     /// Returns the offsets to commit now: the next offset to return, for each partition with a position.
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, CommittedOffset)> + '_ {
         self.partitions.iter().filter_map(|(name, partition)| {
-            let Place::At(offset) = partition.place else { return None };
+            let Position::At(offset) = partition.place else { return None };
             let committed = CommittedOffset { offset, leader_epoch: partition.leader_epoch, metadata: String::new() };
             Some((name.clone(), committed))
         })
@@ -269,13 +269,13 @@ impl Assignment {
             {
                 if let Some(batch) = fetched.take(left) {
                     left -= batch.len();
-                    partition.place = Place::At(batch.next_offset());
+                    partition.place = Position::At(batch.next_offset());
                     partition.leader_epoch = batch.leader_epoch();
                     taken.push(batch);
                 }
                 if fetched.is_empty() {
                     // The position moves past the control batches and the aborted ones.
-                    partition.place = Place::At(fetched.next_offset());
+                    partition.place = Position::At(fetched.next_offset());
                     partition.leader_epoch = fetched.leader_epoch().unwrap_or(partition.leader_epoch);
                     partition.fetched.pop_front();
                 }
@@ -292,7 +292,7 @@ impl Partition {
     /// Returns whether more should be fetched, if its broker is idle.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_out_of_range && !self.fetched.is_empty();
-        matches!(self.place, Place::At(_)) && !self.paused && !self.fetching && !waits && now >= self.not_before
+        matches!(self.place, Position::At(_)) && !self.paused && !self.fetching && !waits && now >= self.not_before
     }
 
     /// Returns whether enough was fetched ahead.
@@ -312,7 +312,7 @@ impl Partition {
         (self.fetch_from, self.is_out_of_range) = (fetched.next_offset(), false);
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         (self.failures, self.not_before) = (0, Duration::ZERO);
-        let moves = matches!(self.place, Place::At(offset) if offset != fetched.next_offset());
+        let moves = matches!(self.place, Position::At(offset) if offset != fetched.next_offset());
         if !fetched.is_empty() || moves {
             self.fetched.push_back(fetched);
         }
@@ -322,7 +322,7 @@ impl Partition {
     pub(super) fn lag(&self, read_committed: bool) -> Option<Offset> {
         let end = if read_committed { self.marks.last_stable } else { self.marks.high_watermark };
         match self.place {
-            Place::At(offset) if end >= 0 => Some((end - offset).max(0)),
+            Position::At(offset) if end >= 0 => Some((end - offset).max(0)),
             _ => None,
         }
     }
@@ -331,7 +331,7 @@ impl Partition {
     pub(super) fn reset(&mut self, policy: OffsetReset, now: Timestamp) -> Result<(), ClientError> {
         let timestamp =
             policy.timestamp(now).ok_or_else(|| ClientError::NoOffset(TopicPartition::clone(&self.name)))?;
-        (self.place, self.reset_by) = (Place::Reset(timestamp), Some(policy));
+        (self.place, self.reset_by) = (Position::Reset(timestamp), Some(policy));
         self.fetched.clear();
         Ok(())
     }
@@ -344,7 +344,7 @@ impl Partition {
     /// Handles the response of the leader of `leader_epoch`: the epoch of the record before `from` ends at `end` (-1:
     /// unknown). Drops fetched records that the leader lacks.
     pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> Parted {
-        let Place::At(position) = self.place else { return Parted::Nowhere };
+        let Position::At(position) = self.place else { return Parted::Nowhere };
         if from != self.fetch_from {
             // A fetch in progress has moved it: the leader is asked again.
             return Parted::Nowhere;
@@ -362,9 +362,9 @@ impl Partition {
     /// record means the end.
     pub(super) fn found(&mut self, offset: Offset, epoch: LeaderEpoch) {
         if offset < 0 {
-            self.place = Place::Reset(LATEST);
+            self.place = Position::Reset(LATEST);
         } else {
-            (self.place, self.fetch_from, self.fetched_epoch) = (Place::At(offset), offset, epoch);
+            (self.place, self.fetch_from, self.fetched_epoch) = (Position::At(offset), offset, epoch);
             (self.failures, self.not_before) = (0, Duration::ZERO);
         }
     }
@@ -394,7 +394,7 @@ mod tests {
     fn standing() -> Assignment {
         let mut assignment = Assignment::default();
         assignment.set([name(0), name(1)]);
-        assert!(assignment.seek(&name(0), Place::At(10)) && assignment.seek(&name(1), Place::At(20)));
+        assert!(assignment.seek(&name(0), Position::At(10)) && assignment.seek(&name(1), Position::At(20)));
         assignment
     }
 
@@ -428,17 +428,17 @@ mod tests {
         let partition = assignment.get_mut(&name(0)).unwrap();
         partition.arrived(fetched(0, 10, 5));
         let stamp = partition.stamp;
-        assignment.seek(&name(0), Place::At(0));
+        assignment.seek(&name(0), Position::At(0));
         assert!(assignment.take(10).is_empty() && assignment.unchanged(&name(0), stamp).is_none());
-        assert!(!assignment.seek(&name(9), Place::At(0)));
+        assert!(!assignment.seek(&name(9), Position::At(0)));
     }
 
     #[test]
     fn partitions_that_stay_assigned_keep_their_position() {
         let mut assignment = standing();
         assignment.set([name(1), name(2)]);
-        assert!(matches!(assignment.get(&name(1)).unwrap().place, Place::At(20)));
-        assert!(matches!(assignment.get(&name(2)).unwrap().place, Place::Unknown));
+        assert!(matches!(assignment.get(&name(1)).unwrap().place, Position::At(20)));
+        assert!(matches!(assignment.get(&name(2)).unwrap().place, Position::Unknown));
         assert!(assignment.get(&name(0)).is_none());
     }
 
@@ -449,7 +449,7 @@ mod tests {
             assignment.fail(&name(partition), ClientError::NoOffset(name(partition)));
         }
         assignment.fail(&name(9), ClientError::NoOffset(name(9)));
-        assignment.seek(&name(0), Place::At(3));
+        assignment.seek(&name(0), Position::At(3));
         assert!(assignment.take_error_of(&name(0)).is_none());
         assert!(matches!(assignment.take_error(), Some(ClientError::NoOffset(of)) if of == name(1)));
         assert!(assignment.take_error().is_none());
@@ -476,11 +476,11 @@ mod tests {
         let partition = assignment.get_mut(&name(0)).unwrap();
         assert!(partition.reset(OffsetReset::None, 0).is_err());
         partition.reset(OffsetReset::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
-        assert!(matches!(partition.place, Place::Reset(4_000)));
+        assert!(matches!(partition.place, Position::Reset(4_000)));
         partition.found(-1, -1);
-        assert!(matches!(partition.place, Place::Reset(LATEST)));
+        assert!(matches!(partition.place, Position::Reset(LATEST)));
         partition.found(33, -1);
-        assert!(matches!(partition.place, Place::At(33)));
+        assert!(matches!(partition.place, Position::At(33)));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use strandline_common::clock::ManualClock;
 use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, doors, values, while_time_passes};
+use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, connector, values, while_time_passes};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -223,8 +223,8 @@ pub(super) fn name(partition: i32) -> TopicPartition {
     TopicPartition::new("t", partition)
 }
 
-fn consumer(doors: &Doors, pairs: &[(&str, &str)]) -> Consumer {
-    Consumer::new(doors.clone(), &values(Scope::Consumer, pairs)).unwrap()
+fn consumer(connector: &Connector, pairs: &[(&str, &str)]) -> Consumer {
+    Consumer::new(connector.clone(), &values(Scope::Consumer, pairs)).unwrap()
 }
 
 async fn poll(clock: &ManualClock, consumer: &mut Consumer) -> Polled {
@@ -254,16 +254,16 @@ async fn read(clock: &ManualClock, consumer: &mut Consumer, most: usize) -> Vec<
 async fn assigned_partitions_are_read_from_the_position_of_the_policy() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(4, 20)]));
-    let (doors, clock) = doors(&broker);
-    let mut earliest = consumer(&doors, &[("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut earliest = consumer(&connector, &[("auto.offset.reset", "earliest")]);
     earliest.assign([name(0)]).unwrap();
     assert_eq!(read(&clock, &mut earliest, 16).await, (4..20).collect::<Vec<_>>());
     assert_eq!(earliest.lag(&name(0)), Some(0));
     assert_eq!((earliest.high_watermark(&name(0)), earliest.log_start(&name(0))), (Some(20), Some(4)));
-    let mut latest = consumer(&doors, &[]);
+    let mut latest = consumer(&connector, &[]);
     latest.assign([name(0)]).unwrap();
     assert_eq!(while_time_passes(&clock, latest.position(&name(0), Duration::from_secs(5))).await.unwrap(), 20);
-    let mut none = consumer(&doors, &[("auto.offset.reset", "none")]);
+    let mut none = consumer(&connector, &[("auto.offset.reset", "none")]);
     none.assign([name(0)]).unwrap();
     let error = while_time_passes(&clock, none.poll(None, Duration::from_secs(5))).await.unwrap_err();
     assert_eq!(error.to_string(), "no offset to start from for t-0: commit one, seek, or set auto.offset.reset");
@@ -273,8 +273,8 @@ async fn assigned_partitions_are_read_from_the_position_of_the_policy() {
 async fn a_seek_sets_any_position() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(4, 20)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("max.poll.records", "2")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("max.poll.records", "2")]);
     consumer.assign([name(0)]).unwrap();
     consumer.seek(&name(0), 13).unwrap();
     assert_eq!(read(&clock, &mut consumer, 2).await, [13, 14]);
@@ -291,8 +291,8 @@ async fn a_seek_sets_any_position() {
 async fn a_deleted_offset_is_reset_by_the_policy() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(8, 20)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "earliest")]);
     consumer.assign([name(0)]).unwrap();
     consumer.seek(&name(0), 2).unwrap();
     assert_eq!(read(&clock, &mut consumer, 3).await[..3], [8, 9, 10]);
@@ -302,8 +302,8 @@ async fn a_deleted_offset_is_reset_by_the_policy() {
 async fn a_paused_partition_waits() {
     let broker = FakeBroker::new(2);
     serve(&broker, logs(&[(0, 8), (0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "earliest")]);
     consumer.assign([name(0), name(1)]).unwrap();
     consumer.pause(&[name(1)]).unwrap();
     assert_eq!(consumer.paused(), [name(1)]);
@@ -316,8 +316,8 @@ async fn a_paused_partition_waits() {
 async fn a_member_joins_reads_commits_and_leaves() {
     let broker = FakeBroker::new(2);
     let state = serve(&broker, FakeState { committed: HashMap::from([(1, 6)]), ..logs(&[(0, 8), (0, 8)]) });
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
     consumer.subscribe(["t"]).unwrap();
     let polled = poll(&clock, &mut consumer).await;
     assert_eq!(polled.events, [RebalanceEvent::Assigned(vec![name(0), name(1)])]);
@@ -339,8 +339,8 @@ async fn a_member_joins_reads_commits_and_leaves() {
 async fn an_eager_member_revokes_all_partitions_before_it_rejoins() {
     let broker = FakeBroker::new(2);
     let state = serve(&broker, logs(&[(0, 8), (0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     read(&clock, &mut consumer, 99).await;
@@ -364,14 +364,14 @@ async fn an_eager_member_revokes_all_partitions_before_it_rejoins() {
 async fn a_cooperative_member_reads_its_kept_partitions_during_a_rebalance() {
     let broker = FakeBroker::new(2);
     let state = serve(&broker, logs(&[(0, 8), (0, 8)]));
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     let pairs = [
         ("group.id", "g"),
         ("auto.offset.reset", "earliest"),
         ("partition.assignment.strategy", "cooperative-sticky"),
         ("max.poll.records", "1"),
     ];
-    let mut consumer = consumer(&doors, &pairs);
+    let mut consumer = consumer(&connector, &pairs);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     read(&clock, &mut consumer, 3).await;
@@ -396,8 +396,8 @@ async fn a_cooperative_member_reads_its_kept_partitions_during_a_rebalance() {
 async fn a_removed_member_loses_its_partitions_and_rejoins() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g"), ("enable.auto.commit", "false")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g"), ("enable.auto.commit", "false")]);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     state.lock().heartbeat.push(ErrorCode::UNKNOWN_MEMBER_ID);
@@ -411,9 +411,9 @@ async fn a_removed_member_loses_its_partitions_and_rejoins() {
 async fn a_member_that_is_not_polled_leaves() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     let pairs = [("group.id", "g"), ("max.poll.interval.ms", "60000"), ("session.timeout.ms", "45000")];
-    let mut consumer = consumer(&doors, &pairs);
+    let mut consumer = consumer(&connector, &pairs);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     use strandline_common::clock::Clock;
@@ -428,17 +428,17 @@ async fn a_member_that_is_not_polled_leaves() {
 #[tokio::test]
 async fn invalid_calls_are_refused_with_a_hint() {
     let broker = FakeBroker::new(1);
-    let (doors, _clock) = doors(&broker);
-    let mut alone = consumer(&doors, &[]);
+    let (connector, _clock) = connector(&broker);
+    let mut alone = consumer(&connector, &[]);
     assert!(alone.subscribe(["t"]).unwrap_err().to_string().contains("group.id is not set"));
     let nothing = alone.poll(None, Duration::ZERO).await.unwrap_err();
     assert!(nothing.to_string().contains("assign partitions, before polling"));
     assert!(alone.commit(None).await.is_err());
-    let mut member = consumer(&doors, &[("group.id", "g")]);
+    let mut member = consumer(&connector, &[("group.id", "g")]);
     member.subscribe(["t"]).unwrap();
     assert!(member.assign([name(0)]).unwrap_err().to_string().contains("unsubscribe"));
     assert!(member.subscribe_pattern("(").is_err());
     let values = values(Scope::Consumer, &[("group.id", "g"), ("partition.assignment.strategy", "fair")]);
-    let error = Consumer::new(doors, &values).unwrap_err();
+    let error = Consumer::new(connector, &values).unwrap_err();
     assert!(error.to_string().contains("\"fair\": each must be one of range, roundrobin"), "{error}");
 }

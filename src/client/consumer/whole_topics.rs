@@ -5,7 +5,7 @@ use std::sync::Arc;
 use strandline_common::ids::TopicPartition;
 
 use super::Consumer;
-use super::subscription::Place;
+use super::subscription::Position;
 use crate::Result;
 use crate::offsets::EARLIEST;
 use crate::trouble::MISSING;
@@ -49,7 +49,7 @@ impl Consumer {
             for name in all_of(topic, view.topics.get(topic).map_or(0, |topic| topic.partitions.len())) {
                 assignment.add(name.clone());
                 // All its records are newer than this consumer.
-                assignment.seek(&name, Place::Reset(EARLIEST));
+                assignment.seek(&name, Position::Reset(EARLIEST));
             }
         }
         if !self.missing.is_empty() && self.now() >= self.next_look {

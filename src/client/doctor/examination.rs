@@ -27,9 +27,9 @@ use crate::admin::record_counts::OffsetRange;
 use crate::admin::transactions::HangingTransaction;
 use crate::config::NetworkConfig;
 use crate::metadata::ClusterView;
-use crate::network::{Network, Wanted};
+use crate::network::{Network, MetadataScope};
 use crate::offsets::{EARLIEST, LATEST, list_offsets_each};
-use crate::{ClientError, Doors, Result};
+use crate::{ClientError, Connector, Result};
 
 /// The time limit of the whole examination: a later step ends at once.
 const TOTAL: Duration = Duration::from_secs(16);
@@ -64,19 +64,19 @@ impl Drop for Examination<'_> {
 
 impl<'a> Examination<'a> {
     /// Creates an examination that uses this configuration with short timeouts.
-    pub(super) fn new(doors: &Doors, config: &NetworkConfig, question: &'a Question) -> Examination<'a> {
+    pub(super) fn new(connector: &Connector, config: &NetworkConfig, question: &'a Question) -> Examination<'a> {
         let config = NetworkConfig {
             connect_timeout: config.connect_timeout.min(CONNECT),
             request_timeout: config.request_timeout.min(LIMIT),
             ..config.clone()
         };
-        let network = Network::new(doors.clone(), config);
-        let deadline = doors.clock.monotonic() + TOTAL;
+        let network = Network::new(connector.clone(), config);
+        let deadline = connector.clock.monotonic() + TOTAL;
         Examination { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
     }
 
     fn clock(&self) -> &SharedClock {
-        &self.network.doors().clock
+        &self.network.connector().clock
     }
 
     /// Waits for `limit`, but not beyond the end of the examination.
@@ -108,7 +108,7 @@ impl<'a> Examination<'a> {
         if facts.bootstrap.iter().all(|tried| tried.failure.is_some()) {
             return facts;
         }
-        let view = match self.limited("the metadata", self.network.refresh(Wanted::All, false)).await {
+        let view = match self.limited("the metadata", self.network.refresh(MetadataScope::All, false)).await {
             Ok(view) => view,
             Err(error) => return Facts { no_metadata: Some(error), ..facts },
         };
@@ -131,10 +131,10 @@ impl<'a> Examination<'a> {
     }
 
     async fn try_address(&self, host: &str, port: u16) -> Tried {
-        let (doors, stage) = (self.network.doors(), Mutex::new(Stage::default()));
+        let (connector, stage) = (self.network.connector(), Mutex::new(Stage::default()));
         let options = self.network.config().connections();
         let failure = tokio::select! {
-            dialed = Connection::dial_watched(doors, host, port, options, &stage) => match dialed {
+            dialed = Connection::dial_watched(connector, host, port, options, &stage) => match dialed {
                 Ok(connection) => {
                     self.network.adopt(host, port, connection);
                     None
@@ -224,12 +224,12 @@ impl<'a> Examination<'a> {
         let mut topics: Vec<TopicFacts> = names
             .into_iter()
             .map(|name| {
-                let (code, rights) =
+                let (code, permissions) =
                     details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
                 let found = view.topics.get(name.as_str()).cloned().ok_or(code);
                 let known = || similar(&name, view.topics.keys().map(|known| &**known));
                 let similar = if found.is_err() { known() } else { None };
-                TopicFacts { name, is_in_question, found, similar, rights, min_isr: None, offsets: BTreeMap::new() }
+                TopicFacts { name, is_in_question, found, similar, permissions, min_isr: None, offsets: BTreeMap::new() }
             })
             .collect();
         self.add_min_isr(&mut topics).await;
@@ -256,7 +256,7 @@ impl<'a> Examination<'a> {
             // A user who sees a topic may describe it. Otherwise the broker did not compute the operations.
             let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
             let rights = is_known.then(|| Rights { read: may(Operation::Read), write: may(Operation::Write) });
-            Some((topic.name?.to_string(), (topic.error_code, rights)))
+            Some((topic.name?.to_string(), (topic.error_code, permissions)))
         });
         Ok(details.collect())
     }
@@ -425,7 +425,7 @@ mod tests {
     use strandline_common::clock::Clock;
     use strandline_config::Scope;
     use strandline_connection::testing::{
-        Answer, FakeBroker, all_versions, doors, metadata, values, while_time_passes,
+        Answer, FakeBroker, all_versions, connector, metadata, values, while_time_passes,
     };
     use strandline_protocol::messages::api_versions::ApiVersionsRequest;
     use strandline_protocol::messages::describe_configs::DescribeConfigsRequest;
@@ -454,9 +454,9 @@ mod tests {
         });
         silent.on(|_: ApiVersionsRequest, _| Answer::Silence);
         broker.join("silent", &silent);
-        let (doors, clock) = doors(&broker);
-        let config = NetworkConfig::new(&doors, &values(Scope::Admin, &[])).unwrap();
-        let report = while_time_passes(&clock, examine(&doors, &config, &Question::default())).await;
+        let (connector, clock) = connector(&broker);
+        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+        let report = while_time_passes(&clock, examine(&connector, &config, &Question::default())).await;
         assert!(clock.monotonic() < CONNECT + LIMIT, "{:?}", clock.monotonic());
         let texts = |code| report.findings.iter().find(|finding| finding.code == code).unwrap().text.clone();
         assert!(texts(Code::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
@@ -471,10 +471,10 @@ mod tests {
         broker.on(|_: ListGroupsRequest, _| Answer::Silence);
         broker.on(|_: DescribeConfigsRequest, _| Answer::Silence);
         broker.on(|_: ListOffsetsRequest, _| Answer::Silence);
-        let (doors, clock) = doors(&broker);
-        let config = NetworkConfig::new(&doors, &values(Scope::Admin, &[])).unwrap();
+        let (connector, clock) = connector(&broker);
+        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
         let question = Question { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
-        let report = while_time_passes(&clock, examine(&doors, &config, &question)).await;
+        let report = while_time_passes(&clock, examine(&connector, &config, &question)).await;
         assert!(clock.monotonic() < Duration::from_secs(20), "{:?}", clock.monotonic());
         let codes: Vec<Code> = report.findings.iter().map(|finding| finding.code).collect();
         assert!(codes.contains(&Code::NoController) && codes.contains(&Code::NoCoordinator), "{report}");

@@ -139,20 +139,20 @@ fn named(member: &GroupMember) -> String {
 }
 
 /// The committed offset and the log of a partition.
-struct Place {
+struct Progress {
     partition: TopicPartition,
     committed: Option<Offset>,
     start: Offset,
     end: Offset,
 }
 
-fn places(facts: &Facts, moment: &GroupMoment) -> Vec<Place> {
+fn places(facts: &Facts, moment: &GroupMoment) -> Vec<Progress> {
     let committed = moment.committed.as_ref().ok();
     let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
     let place = |(partition, _): (TopicPartition, _)| {
         let offsets = facts.offsets(&partition)?;
         let committed = committed.and_then(|all| all.get(&partition)).map(|committed| committed.offset);
-        Some(Place { partition, committed, start: offsets.start, end: offsets.end })
+        Some(Progress { partition, committed, start: offsets.start, end: offsets.end })
     };
     partitions.filter_map(place).collect()
 }
@@ -160,11 +160,11 @@ fn places(facts: &Facts, moment: &GroupMoment) -> Vec<Place> {
 fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, report: &mut Report) {
     let id = &group.id;
     let places = places(facts, &group.first);
-    let reset = |places: &[&Place]| {
+    let reset = |places: &[&Progress]| {
         let topic = places.first().map_or("", |place| &place.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
     };
-    let with_commit = |place: &&Place, is_so: fn(Offset, &Place) -> bool| {
+    let with_commit = |place: &&Progress, is_so: fn(Offset, &Progress) -> bool| {
         place.committed.is_some_and(|committed| is_so(committed, place))
     };
     let beyond: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at > place.end)).collect();
@@ -215,7 +215,7 @@ fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, repo
     }
 }
 
-fn lag(group: &GroupFacts, described: &GroupDescription, places: &[Place], report: &mut Report) {
+fn lag(group: &GroupFacts, described: &GroupDescription, places: &[Progress], report: &mut Report) {
     let id = &group.id;
     let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
     for place in places.iter().filter(|place| place.committed.is_some() || place.end > place.start) {

@@ -26,7 +26,7 @@ mod transactions;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
-use super::Doors;
+use super::Connector;
 use super::config::NetworkConfig;
 use examination::Examination;
 pub use facts::Reader;
@@ -44,8 +44,8 @@ pub struct Question {
 }
 
 /// Examines a cluster with the connections of a client's configuration, and returns the findings.
-pub async fn examine(doors: &Doors, config: &NetworkConfig, question: &Question) -> Report {
-    let examination = Examination::new(doors, config, question);
+pub async fn examine(connector: &Connector, config: &NetworkConfig, question: &Question) -> Report {
+    let examination = Examination::new(connector, config, question);
     // The clients would log the same failures that the report contains.
     examination.facts().with_subscriber(Dispatch::none()).await.report()
 }

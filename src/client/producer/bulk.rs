@@ -146,10 +146,10 @@ impl<'a> Bulk<'a> {
         deadline: Duration,
     ) -> Result<bool> {
         let producer = self.producer;
-        let doors = producer.network.doors();
+        let connector = producer.network.connector();
         let max_block = producer.config.max_block;
         loop {
-            let now = doors.clock.monotonic();
+            let now = connector.clock.monotonic();
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = producer.accumulator.freed();
             match refused {
@@ -174,19 +174,19 @@ impl<'a> Bulk<'a> {
                         return Ok(false);
                     }
                     let left = full_until.min(deadline).saturating_sub(now);
-                    doors.runtime.block_on(async {
+                    connector.runtime.block_on(async {
                         tokio::select! {
                             () = freed => {}
-                            () = doors.clock.sleep(left) => {}
+                            () = connector.clock.sleep(left) => {}
                         }
                     });
                 }
                 Refused::Topic => {
                     if !self.learnt {
-                        let learnt = doors.runtime.block_on(async {
+                        let learnt = connector.runtime.block_on(async {
                             tokio::select! {
                                 learnt = producer.learn(record, max_block) => Some(learnt),
-                                () = doors.clock.sleep(deadline.saturating_sub(now)) => None,
+                                () = connector.clock.sleep(deadline.saturating_sub(now)) => None,
                             }
                         });
                         match learnt {
@@ -236,7 +236,7 @@ impl<'a> Bulk<'a> {
     /// Sends the accepted records without waiting for `linger.ms`, and waits up to `deadline` for all results. Returns
     /// whether all are known.
     pub fn finish(&mut self, deadline: Duration) -> bool {
-        let doors = self.producer.network.doors();
+        let connector = self.producer.network.connector();
         let producer = self.producer;
         self.hurry.get_or_insert_with(|| producer.accumulator.hurry());
         self.runs.close_all();
@@ -247,7 +247,7 @@ impl<'a> Bulk<'a> {
                 self.runs.report.failed.sort_by_key(|(number, _)| *number);
                 return true;
             };
-            let now = doors.clock.monotonic();
+            let now = connector.clock.monotonic();
             if now >= deadline {
                 return false;
             }
@@ -255,10 +255,10 @@ impl<'a> Bulk<'a> {
             run.batch.delivery(0, -1).on_batch_done(move || {
                 let _ = sender.send(());
             });
-            doors.runtime.block_on(async {
+            connector.runtime.block_on(async {
                 tokio::select! {
                     _ = done => {}
-                    () = doors.clock.sleep(deadline.saturating_sub(now)) => {}
+                    () = connector.clock.sleep(deadline.saturating_sub(now)) => {}
                 }
             });
         }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::transaction::{Call, Request, Response, Ticket, Transaction};
 use crate::config::ProducerConfig;
-use crate::network::{Network, Purpose, Wanted};
+use crate::network::{Network, Purpose, MetadataScope};
 use crate::{ClientError, Result};
 
 /// The key type of transactional ids in FindCoordinator requests.
@@ -152,7 +152,7 @@ impl Transactions {
             }
         };
         if !network.view().brokers.contains_key(&node) {
-            network.refresh(Wanted::Topics(&[]), false).await?;
+            network.refresh(MetadataScope::Topics(&[]), false).await?;
         }
         network.connection(node).await.inspect_err(|_| self.forget(network, request))
     }

@@ -44,9 +44,9 @@ use tokio::task::JoinHandle;
 
 use super::config::{NetworkConfig, ProducerConfig};
 use super::metadata::TopicView;
-use super::network::{Network, Wanted};
+use super::network::{Network, MetadataScope};
 use super::offsets::{CommittedOffset, Committer};
-use super::{ClientError, Doors, Result};
+use super::{ClientError, Connector, Result};
 use accumulator::{Accumulator, Refused};
 pub use bulk::Bulk;
 use coordinator::Transactions;
@@ -97,13 +97,13 @@ impl Producer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(doors: Doors, values: &Values) -> Result<Producer> {
+    pub fn new(connector: Connector, values: &Values) -> Result<Producer> {
         let config = ProducerConfig::new(values)?;
-        let connections = NetworkConfig::new(&doors, values)?;
-        let network = Network::new(doors.clone(), connections);
-        let accumulator = Arc::new(Accumulator::new(config.clone(), doors.clock.clone(), rand::random()));
+        let connections = NetworkConfig::new(&connector, values)?;
+        let network = Network::new(connector.clone(), connections);
+        let accumulator = Arc::new(Accumulator::new(config.clone(), connector.clock.clone(), rand::random()));
         let sender = Sender::new(accumulator.clone(), network.clone(), config.clone());
-        let sender = doors.spawn(sender.run());
+        let sender = connector.spawn(sender.run());
         Ok(Producer { accumulator, network, config, sender: Mutex::new(Some(sender)) })
     }
 
@@ -143,7 +143,7 @@ impl Producer {
             Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
                 Err(ClientError::invalid("send would block this async task: use send_async"))
             }
-            Err(_) => self.network.doors().runtime.block_on(self.send_async(record)),
+            Err(_) => self.network.connector().runtime.block_on(self.send_async(record)),
         }
     }
 
@@ -152,13 +152,13 @@ impl Producer {
     /// # Errors
     /// The errors of [`Producer::send`].
     pub async fn send_async(&self, record: &Record<'_>) -> Result<Delivery> {
-        let deadline = self.network.doors().clock.monotonic() + self.config.max_block;
+        let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
         self.send_by(record, deadline).await.map_err(|error| self.refused(error))
     }
 
     /// Like [`Producer::send_async`], with a deadline on the monotonic clock instead of `max.block.ms`.
     async fn send_by(&self, record: &Record<'_>, deadline: Duration) -> Result<Delivery> {
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         loop {
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = self.accumulator.freed();
@@ -193,7 +193,7 @@ impl Producer {
         match record.partition {
             Some(partition) if usize::try_from(partition).is_ok_and(|at| at >= known) => {
                 // Partitions may have been added since.
-                let view = self.network.refresh(Wanted::Topics(std::slice::from_ref(&topic.name)), false).await?;
+                let view = self.network.refresh(MetadataScope::Topics(std::slice::from_ref(&topic.name)), false).await?;
                 let known = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
                 self.accumulator.set_partitions(&topic.name, known.max(1));
                 if partition as usize >= known {
@@ -239,7 +239,7 @@ impl Producer {
 
     /// Passes a call to the transaction, and returns its result.
     async fn call(&self, call: impl FnOnce(&mut Transaction, Duration) -> Ticket) -> Result<()> {
-        let now = self.network.doors().clock.monotonic();
+        let now = self.network.connector().clock.monotonic();
         let mut result = self.transactions()?.call(|transaction| call(transaction, now));
         if let Ok(result) = result.try_recv() {
             return result;
@@ -319,7 +319,7 @@ impl Producer {
         if let Some(transactions) = &self.accumulator.transactions
             && transactions.check_accepts().is_ok()
         {
-            let now = self.network.doors().clock.monotonic();
+            let now = self.network.connector().clock.monotonic();
             transactions.pass(|transaction| transaction.record_failed(error.clone(), false, now));
             self.accumulator.wake.notify_one();
         }
@@ -360,7 +360,7 @@ impl Producer {
         if let Some(mut sender) = sender {
             tokio::select! {
                 _ = &mut sender => {}
-                () = self.network.doors().clock.sleep(timeout) => sender.abort(),
+                () = self.network.connector().clock.sleep(timeout) => sender.abort(),
             }
         }
         self.accumulator.shut_down();

@@ -106,7 +106,7 @@ impl RecordQueue {
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
             headers: record.headers.iter().map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec))).collect(),
-            deadline: network.doors().clock.monotonic() + config.max_block,
+            deadline: network.connector().clock.monotonic() + config.max_block,
             taken: Box::new(drop),
         };
         let (size, limit) = (held.size(), config.buffer_memory);
@@ -123,7 +123,7 @@ impl RecordQueue {
         }
         lines.by_topic.insert(record.topic.to_owned(), VecDeque::from([held]));
         drop(lines);
-        network.doors().spawn(self.clone().drain(record.topic.to_owned()));
+        network.connector().spawn(self.clone().drain(record.topic.to_owned()));
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl RecordQueue {
 
     /// Like [`Producer::close`], including the queued records.
     pub async fn close(&self, timeout: Duration) {
-        let clock = &self.producer.network.doors().clock;
+        let clock = &self.producer.network.connector().clock;
         let deadline = clock.monotonic() + timeout;
         tokio::select! {
             () = self.empty() => {}

@@ -23,7 +23,7 @@ use super::partitions::Sent;
 use super::transaction::Response;
 use crate::config::ProducerConfig;
 use crate::metadata::{BrokerView, ClusterView};
-use crate::network::{Network, Wanted};
+use crate::network::{Network, MetadataScope};
 use crate::{ClientError, Result};
 use brokers::Brokers;
 
@@ -86,7 +86,7 @@ impl Sender {
                 return;
             }
             let accumulator = self.accumulator.clone();
-            let clock = self.network.doors().clock.clone();
+            let clock = self.network.connector().clock.clone();
             let timer = async {
                 match wake_at {
                     Some(at) => clock.sleep(at.saturating_sub(now)).await,
@@ -103,7 +103,7 @@ impl Sender {
     }
 
     fn now(&self) -> Duration {
-        self.network.doors().clock.monotonic()
+        self.network.connector().clock.monotonic()
     }
 
     /// Returns whether the producer is closed, and all its batches and calls are done.
@@ -297,7 +297,7 @@ impl Sender {
         }
         (self.refreshing.is_needed, self.refreshing.is_sent) = (false, true);
         let network = self.network.clone();
-        let refreshing = async move { Event::Refreshed(network.refresh(Wanted::Topics(&topics), true).await) };
+        let refreshing = async move { Event::Refreshed(network.refresh(MetadataScope::Topics(&topics), true).await) };
         self.tasks.push(Box::pin(refreshing));
         None
     }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_config::Scope;
-use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, doors, metadata, values, while_time_passes};
+use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, connector, metadata, values, while_time_passes};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
 use strandline_protocol::messages::produce::{
@@ -96,8 +96,8 @@ impl Log {
     }
 }
 
-fn producer(doors: &Doors, pairs: &[(&str, &str)]) -> Producer {
-    Producer::new(doors.clone(), &values(Scope::Producer, pairs)).unwrap()
+fn producer(connector: &Connector, pairs: &[(&str, &str)]) -> Producer {
+    Producer::new(connector.clone(), &values(Scope::Producer, pairs)).unwrap()
 }
 
 async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Result<Delivery> {
@@ -120,8 +120,8 @@ fn numbers(count: usize) -> Vec<String> {
 async fn records_are_written_in_the_order_of_the_calls() {
     let broker = FakeBroker::new(2);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "200")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "200")]);
     let deliveries = send_many(&clock, &producer, 100).await;
     while_time_passes(&clock, producer.flush()).await;
     for (n, delivery) in deliveries.iter().enumerate() {
@@ -139,8 +139,8 @@ async fn records_are_written_in_the_order_of_the_calls() {
 async fn a_record_just_before_the_closing_keeps_the_sender_running() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[]);
     send_many(&clock, &producer, 1).await;
     while_time_passes(&clock, producer.flush()).await;
     let sender = Sender::new(producer.accumulator.clone(), producer.network.clone(), producer.config.clone());
@@ -164,8 +164,8 @@ async fn the_first_batch_is_sent_alone_until_it_succeeds() {
             (calls == 1).then_some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
         }),
     );
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "150"), ("linger.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "150"), ("linger.ms", "1000")]);
     send_many(&clock, &producer, 50).await;
     while_time_passes(&clock, producer.flush()).await;
     assert_eq!(log.lock().values[&0], numbers(50));
@@ -175,8 +175,8 @@ async fn the_first_batch_is_sent_alone_until_it_succeeds() {
 async fn keys_choose_the_partition_as_in_java() {
     let broker = FakeBroker::new(10);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[]);
     let record = Record { topic: "t", key: Some(b"foobar"), value: Some(b"v"), ..Record::default() };
     let delivery = while_time_passes(&clock, producer.send_async(&record)).await.unwrap();
     while_time_passes(&clock, delivery.clone()).await.unwrap();
@@ -188,8 +188,8 @@ async fn keys_choose_the_partition_as_in_java() {
 async fn a_batch_lingers_unless_it_is_full_or_flushed() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("linger.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("linger.ms", "1000")]);
     let first = send_many(&clock, &producer, 1).await.remove(0);
     let start = clock.monotonic();
     while_time_passes(&clock, first).await.unwrap();
@@ -214,8 +214,8 @@ async fn random_failures_do_not_lose_duplicate_or_reorder_records() {
                     [(dice >> 60) as usize % 4]
             }),
         );
-        let (doors, clock) = doors(&broker);
-        let producer = producer(&doors, &[("batch.size", "150")]);
+        let (connector, clock) = connector(&broker);
+        let producer = producer(&connector, &[("batch.size", "150")]);
         let deliveries = send_many(&clock, &producer, 100).await;
         while_time_passes(&clock, producer.flush()).await;
         for (n, delivery) in deliveries.iter().enumerate() {
@@ -244,8 +244,8 @@ async fn an_isolated_former_leader_is_replaced_by_the_new_one() {
     });
     serve(&old, Box::new(|_, _| Some(ErrorCode::REQUEST_TIMED_OUT)));
     let log = serve(&new, Box::new(|_, _| None));
-    let (doors, clock) = doors(&old);
-    let producer = producer(&doors, &[]);
+    let (connector, clock) = connector(&old);
+    let producer = producer(&connector, &[]);
     let delivery = send_many(&clock, &producer, 1).await.remove(0);
     while_time_passes(&clock, delivery).await.unwrap();
     assert_eq!(log.lock().values[&0], numbers(1));
@@ -262,8 +262,8 @@ async fn an_expired_producer_id_continues_with_a_new_epoch() {
             (seen == 3).then_some(ErrorCode::UNKNOWN_PRODUCER_ID)
         }),
     );
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "150")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "150")]);
     send_many(&clock, &producer, 40).await;
     while_time_passes(&clock, producer.flush()).await;
     assert_eq!(log.lock().values[&0], numbers(40));
@@ -282,8 +282,8 @@ async fn a_failed_batch_leaves_no_sequence_gap() {
             (seen == 2).then_some(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
         }),
     );
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "150")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "150")]);
     let deliveries = send_many(&clock, &producer, 40).await;
     while_time_passes(&clock, producer.flush()).await;
     let failed: Vec<_> = deliveries.iter().filter(|delivery| delivery.result().unwrap().is_err()).collect();
@@ -300,8 +300,8 @@ async fn a_batch_that_is_too_large_is_split_until_it_fits() {
     let most = 4;
     let log =
         serve(&broker, Box::new(move |batch, _| (batch.record_count() > most).then_some(ErrorCode::MESSAGE_TOO_LARGE)));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "400"), ("compression.type", "lz4")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "400"), ("compression.type", "lz4")]);
     let deliveries = send_many(&clock, &producer, 60).await;
     while_time_passes(&clock, producer.flush()).await;
     assert_eq!(log.lock().values[&0], numbers(60));
@@ -315,8 +315,8 @@ async fn a_batch_that_is_too_large_is_split_until_it_fits() {
 async fn a_record_fails_after_the_delivery_timeout() {
     let broker = FakeBroker::new(1);
     serve(&broker, Box::new(|_, _| Some(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("delivery.timeout.ms", "5000"), ("request.timeout.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("delivery.timeout.ms", "5000"), ("request.timeout.ms", "1000")]);
     let delivery = send_many(&clock, &producer, 1).await.remove(0);
     let start = clock.monotonic();
     let error = while_time_passes(&clock, delivery).await.unwrap_err();
@@ -329,8 +329,8 @@ async fn a_record_fails_after_the_delivery_timeout() {
 async fn a_full_buffer_blocks_and_then_fails() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("buffer.memory", "1000"), ("batch.size", "500"), ("max.block.ms", "2000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("buffer.memory", "1000"), ("batch.size", "500"), ("max.block.ms", "2000")]);
     // Memory is released as batches are written.
     send_many(&clock, &producer, 200).await;
     while_time_passes(&clock, producer.flush()).await;
@@ -352,8 +352,8 @@ async fn a_full_buffer_blocks_and_then_fails() {
 async fn without_acks_a_record_is_done_once_it_is_sent() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("acks", "0")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("acks", "0")]);
     let delivery = send_many(&clock, &producer, 1).await.remove(0);
     let delivered = while_time_passes(&clock, delivery).await.unwrap();
     assert_eq!(delivered.offset, None);
@@ -366,8 +366,8 @@ async fn without_acks_a_record_is_done_once_it_is_sent() {
 async fn a_missing_topic_or_partition_is_named_in_the_error() {
     let broker = FakeBroker::new(2);
     serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("max.block.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("max.block.ms", "1000")]);
     let no_partition = while_time_passes(&clock, send(&producer, "v", Some(2))).await.unwrap_err();
     assert_eq!(no_partition.to_string(), "t has no partition 2: it has 2");
     let record = Record { topic: "u", value: Some(b"v"), ..Record::default() };

@@ -10,7 +10,7 @@ use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
 use super::{Inner, PartitionId, reader, start};
-use crate::network::{Purpose, Wanted};
+use crate::network::{Purpose, MetadataScope};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
@@ -26,7 +26,7 @@ const BRIEF: Duration = Duration::from_millis(100);
 pub(super) fn start(inner: &Arc<Inner>) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {}", inner.config.group_id);
-    inner.network.doors().spawn(async move {
+    inner.network.connector().spawn(async move {
         let (mut member, mut failures) = (Member::default(), 0);
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut news = inner.news.subscribe();
@@ -56,7 +56,7 @@ pub(super) fn start(inner: &Arc<Inner>) -> JoinHandle<()> {
                 }
             };
             drop(inner);
-            let mut sleep = std::pin::pin!(network.doors().clock.sleep(rest));
+            let mut sleep = std::pin::pin!(network.connector().clock.sleep(rest));
             loop {
                 tokio::select! {
                     () = &mut sleep => break,
@@ -94,7 +94,7 @@ impl Inner {
     /// While no job is taken, other members should read this member's partitions. Without any job it leaves. With a job, which
     /// takes long, it stays, because it would lose the lock; if it has only some of the partitions, it unsubscribes.
     async fn advance(self: &Arc<Self>, member: &mut Member) -> Result<Duration> {
-        let clock = &self.network.doors().clock;
+        let clock = &self.network.connector().clock;
         let (over_at, has_locks, assigned) = {
             let state = self.state.lock();
             let has_locks = !state.locks.is_empty() || !state.reporting.is_empty() || !state.fetching.is_empty();
@@ -179,7 +179,7 @@ impl Inner {
             self.state.lock().reads_since = None;
         }
         let interval = Duration::from_millis(u64::try_from(response.heartbeat_interval_ms).unwrap_or(0));
-        member.next_beat = self.network.doors().clock.monotonic() + interval;
+        member.next_beat = self.network.connector().clock.monotonic() + interval;
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.into_iter();
             let partitions =
@@ -196,7 +196,7 @@ impl Inner {
         let mut leaders = self.leaders();
         if is_stale || leaders.values().any(Option::is_none) {
             let topics: Vec<Arc<str>> = self.config.topics.iter().map(|topic| Arc::from(topic.as_str())).collect();
-            self.network.refresh(Wanted::Topics(&topics), false).await?;
+            self.network.refresh(MetadataScope::Topics(&topics), false).await?;
             leaders = self.leaders();
             self.wake_tasks();
         }
@@ -238,7 +238,7 @@ impl Inner {
             left = leaving => if let Err(error) = left {
                 tracing::debug!(%error, "the group learns by its session timeout that this member has left");
             },
-            () = self.network.doors().clock.sleep(PARTING) => {}
+            () = self.network.connector().clock.sleep(PARTING) => {}
         }
     }
 }

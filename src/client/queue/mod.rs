@@ -37,7 +37,7 @@ use tokio::task::JoinHandle;
 use super::config::NetworkConfig;
 use super::consumer::FetchedBatch;
 use super::network::Network;
-use super::{ClientError, Doors, Result};
+use super::{ClientError, Connector, Result};
 use state::QueueState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.
@@ -169,13 +169,13 @@ impl Queue {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
-    pub fn new(doors: Doors, values: &Values, config: QueueConfig) -> Result<Queue> {
-        let connections = NetworkConfig::new(&doors, values)?;
+    pub fn new(connector: Connector, values: &Values, config: QueueConfig) -> Result<Queue> {
+        let connections = NetworkConfig::new(&connector, values)?;
         if config.group_id.is_empty() || config.topics.is_empty() {
             return Err(ClientError::invalid("a queue needs a group_id and at least one topic"));
         }
         let inner = Inner {
-            network: Network::new(doors, connections),
+            network: Network::new(connector, connections),
             config,
             member_id: Uuid::random().to_string(),
             state: Mutex::default(),
@@ -208,7 +208,7 @@ impl Queue {
         if state.is_stopped {
             return None;
         }
-        let job = state.take(self.inner.network.doors().clock.monotonic())?;
+        let job = state.take(self.inner.network.connector().clock.monotonic())?;
         drop(state);
         self.inner.wake_tasks();
         Some(job)
@@ -236,7 +236,7 @@ impl Queue {
     /// # Errors
     /// The group or its topics cannot be read. The queue has ended then.
     pub async fn wait(&self, idle: Option<Duration>) -> Result<Arrival> {
-        let (inner, clock) = (&*self.inner, &self.inner.network.doors().clock);
+        let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
         let began = clock.monotonic();
         let mut waiting = None;
         loop {
@@ -371,7 +371,7 @@ impl Inner {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let now = self.0.network.doors().clock.monotonic();
+        let now = self.0.network.connector().clock.monotonic();
         self.0.state.lock().demand.end(now);
     }
 }

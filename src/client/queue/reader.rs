@@ -32,10 +32,10 @@ type Pending<T> = Option<BoxFuture<'static, Result<T>>>;
 pub(super) fn start(inner: &Arc<Inner>, node: NodeId) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {} at broker {node}", inner.config.group_id);
-    inner.network.doors().spawn(async move {
+    inner.network.connector().spawn(async move {
         let mut failures = 0;
         loop {
-            let began = network.doors().clock.monotonic();
+            let began = network.connector().clock.monotonic();
             let error = match read(&weak, node).await {
                 Ok(()) => return weak.upgrade().map_or((), |inner| inner.lose(node, false)),
                 Err(error) => error,
@@ -51,9 +51,9 @@ pub(super) fn start(inner: &Arc<Inner>, node: NodeId) -> JoinHandle<()> {
             drop(inner);
             let rest = network.config().retry.after(1);
             // A session that lasted for a while has nothing to do with the failures before it.
-            failures = if network.doors().clock.monotonic() - began > 10 * rest { 1 } else { failures + 1 };
+            failures = if network.connector().clock.monotonic() - began > 10 * rest { 1 } else { failures + 1 };
             network.note_trouble(&what, &error);
-            network.doors().clock.sleep(network.config().retry.after(failures)).await;
+            network.connector().clock.sleep(network.config().retry.after(failures)).await;
         }
     })
 }
@@ -107,7 +107,7 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
         news.borrow_and_update();
-        let now = network.doors().clock.monotonic();
+        let now = network.connector().clock.monotonic();
         let partitions = partitions.update(&inner, node);
         let mut last = None;
         let due = {
@@ -167,9 +167,9 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
             response = answered(&mut reporting) => {
                 reporting = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
-                let (response, now) = (response?, network.doors().clock.monotonic());
+                let (response, now) = (response?, network.connector().clock.monotonic());
                 if inner.reported(node, &std::mem::take(&mut reported), &response, now) {
-                    network.doors().clock.sleep(network.config().retry.after(1)).await;
+                    network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
                 if is_lost(response.error_code) {
                     return Err(ClientError::kafka(response.error_code, "ShareAcknowledge"));
@@ -200,7 +200,7 @@ async fn answered<T>(pending: &mut Pending<T>) -> Result<T> {
 
 async fn sleep(network: &Network, rest: Option<Duration>) {
     match rest {
-        Some(rest) => network.doors().clock.sleep(rest).await,
+        Some(rest) => network.connector().clock.sleep(rest).await,
         None => std::future::pending().await,
     }
 }
@@ -244,7 +244,7 @@ impl Inner {
         }
         let place = Arc::new(TopicPartition::new(topic, id.1));
         let found = delivered(&place, &data.records, &data.acquired_records);
-        let now = self.network.doors().clock.monotonic();
+        let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         for range in &data.acquired_records {
             state.locks.add(node, id, (range.first_offset, range.last_offset), (lock, now));

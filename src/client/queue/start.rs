@@ -72,7 +72,7 @@ async fn set(admin: &Admin, config: &QueueConfig, limit: &mut i16) -> Result<boo
 
 /// Waits until the brokers know the new value that use it: the leaders of the topics and the coordinator of the group.
 async fn spread(network: &Network, config: &QueueConfig) {
-    let clock = &network.doors().clock;
+    let clock = &network.connector().clock;
     let deadline = clock.monotonic() + SPREADING;
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {

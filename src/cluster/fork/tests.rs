@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::Doors;
+use strandline_client::Connector;
 use strandline_client::admin::Admin;
 use strandline_client::admin::topics::NewTopic;
 use strandline_client::producer::{Producer, Record};
@@ -40,10 +40,10 @@ async fn cluster(brokers: i32) -> LocalCluster {
     LocalCluster::start(&settings, brokers, ("127.0.0.1", 0), Path::new("/data")).await.unwrap()
 }
 
-fn doors() -> Doors {
+fn connector() -> Connector {
     let runtime = tokio::runtime::Handle::current();
     let (transport, clock) = (Tcp::shared(), SystemClock::shared());
-    Doors { transport, clock, runtime, tokens: None, security: Security::default() }
+    Connector { transport, clock, runtime, tokens: None, security: Security::default() }
 }
 
 fn values(cluster: &LocalCluster, scope: Scope, own: &[(&str, &str)]) -> Values {
@@ -52,7 +52,7 @@ fn values(cluster: &LocalCluster, scope: Scope, own: &[(&str, &str)]) -> Values 
 }
 
 async fn create(cluster: &LocalCluster, topic: &str, replicas: i16) {
-    let admin = Admin::new(doors(), &values(cluster, Scope::Admin, &[])).unwrap();
+    let admin = Admin::new(connector(), &values(cluster, Scope::Admin, &[])).unwrap();
     let topic = NewTopic { replication_factor: Some(replicas), ..NewTopic::new(topic, 2) };
     let [(_, made)] = cluster.create_topics(&admin, &[topic]).await.unwrap().try_into().ok().unwrap();
     made.unwrap();
@@ -62,7 +62,7 @@ async fn create(cluster: &LocalCluster, topic: &str, replicas: i16) {
 
 fn producer(cluster: &LocalCluster, own: &[(&str, &str)]) -> Producer {
     let own = [&[("acks", "all"), ("linger.ms", "0")], own].concat();
-    Producer::new(doors(), &values(cluster, Scope::Producer, &own)).unwrap()
+    Producer::new(connector(), &values(cluster, Scope::Producer, &own)).unwrap()
 }
 
 async fn send(producer: &Producer, topic: &str, numbers: Range<u32>) {

@@ -151,9 +151,9 @@ metrics! {
     RemoteCopyBytes Counter "kafka_server_brokertopicmetrics_remotecopybytes" [topic]
         "Bytes of records that were copied to the object store.";
     RemoteCopies Counter "kafka_server_brokertopicmetrics_remotecopyrequests" [topic]
-        "Segments that were copied to the object store, with failed copies.";
+        "Segments that were copied to the object store, with failed uploads.";
     RemoteCopyErrors Counter "kafka_server_brokertopicmetrics_remotecopyerrors" [topic]
-        "Copies to the object store that failed. They are repeated.";
+        "Uploads to the object store that failed. They are repeated.";
     RemoteFetchBytes Counter "kafka_server_brokertopicmetrics_remotefetchbytes" [topic]
         "Bytes that were read from the object store.";
     RemoteFetches Counter "kafka_server_brokertopicmetrics_remotefetchrequests" [topic]

@@ -43,7 +43,7 @@ enum Format {
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct Params {
     #[serde(default)]
     format: Format,
     /// Write keys and values with a schema as JSON.
@@ -68,7 +68,7 @@ pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
     Params(mut search): Params<Search>,
-    Params(Wanted { format, decoded: is_decoded }): Params<Wanted>,
+    Params(Params { format, decoded: is_decoded }): Params<Params>,
 ) -> Result<Response, Problem> {
     let topic = topics::find(&console, &name).await?;
     search.next = None;

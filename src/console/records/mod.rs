@@ -105,7 +105,7 @@ pub(super) async fn get(
     Params(search): Params<Search>,
 ) -> Result<Json<Found>, Problem> {
     let topic = topics::find(&console, &name).await?;
-    let clock = &console.admin().network().doors().clock;
+    let clock = &console.admin().network().connector().clock;
     let until = clock.monotonic() + SEARCH;
     let Plan { lanes, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = lanes.len();

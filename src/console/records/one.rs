@@ -21,7 +21,7 @@ const WHOLE: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
 const DECOMPRESSED: usize = 256 << 20;
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct Params {
     partition: i32,
     offset: Offset,
     /// Return the bytes of this part instead.
@@ -39,7 +39,7 @@ enum Part {
 pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
-    Params(Wanted { partition, offset, part }): Params<Wanted>,
+    Params(Params { partition, offset, part }): Params<Params>,
 ) -> Result<Response, Problem> {
     let missing = || Problem::missing(format!("{name}-{partition} has no record at offset {offset}"));
     let topic = topics::find(&console, &name).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn get(
         if let Some(registry) = &console.options.registry {
             tokio::select! {
                 () = decode(&mut shown, &name, registry, WHOLE) => {}
-                () = console.admin().network().doors().clock.sleep(SOON) => {}
+                () = console.admin().network().connector().clock.sleep(SOON) => {}
             }
         }
         let [shown] = shown;

@@ -133,7 +133,7 @@ impl Reader {
                 let (from, order) = (&self.from, self.order);
                 let empty = self.lanes.iter_mut().filter(|lane| lane.is_empty());
                 try_join_all(empty.map(|lane| from.load(lane, order))).await?;
-                is_late = from.network.doors().clock.monotonic() >= until;
+                is_late = from.network.connector().clock.monotonic() >= until;
                 continue;
             }
             let fronts = self.lanes.iter_mut().filter(|lane| !lane.loaded.is_empty());

@@ -29,13 +29,13 @@ use super::*;
 const STEPS: usize = 80;
 
 /// The leader of each epoch according to the nodes, and all contradictions.
-type Reigns = Arc<Mutex<(BTreeMap<LeaderEpoch, NodeId>, Vec<String>)>>;
+type Leaders = Arc<Mutex<(BTreeMap<LeaderEpoch, NodeId>, Vec<String>)>>;
 
 struct Storm {
     quorum: Quorum,
     random: StdRng,
     proposals: Vec<(String, JoinHandle<Result<(), Refusal>>)>,
-    reigns: Reigns,
+    reigns: Leaders,
     story: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ impl Storm {
         let count = if random.random_bool(0.25) { 5 } else { 3 };
         let limits = if random.random_bool(0.5) { OFTEN } else { NEVER };
         let quorum = Quorum::start(count, limits).await;
-        let storm = Storm { quorum, random, proposals: Vec::new(), reigns: Reigns::default(), story: Vec::new() };
+        let storm = Storm { quorum, random, proposals: Vec::new(), reigns: Leaders::default(), story: Vec::new() };
         for id in storm.quorum.ids.clone() {
             storm.watch(id);
         }

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::offsets::CommittedOffset;
-use super::pending::{Place, place};
+use super::pending::{GroupPartition, place};
 use crate::WriteId;
 
 /// The offsets with a change that is not replicated yet.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct Replicated {
-    offsets: BTreeMap<Place, Value>,
+    offsets: BTreeMap<GroupPartition, Value>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -84,8 +84,8 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern.split_first(), name.split_first()) {
         (None, None) => true,
         (Some((b'*', rest)), _) => (0..=name.len()).any(|skipped| matches(rest, &name[skipped..])),
-        (Some((b'?', rest)), Some((_, behind))) => matches(rest, behind),
-        (Some((wanted, rest)), Some((found, behind))) => wanted == found && matches(rest, behind),
+        (Some((b'?', rest)), Some((_, after))) => matches(rest, after),
+        (Some((wanted, rest)), Some((found, after))) => wanted == found && matches(rest, after),
         (None, Some(_)) | (Some(_), None) => false,
     }
 }

@@ -98,7 +98,7 @@ fn a_crash_at_any_write_leaves_a_prefix_with_all_flushed_records() {
     let (mut cut, mut lost) = (0, 0);
     for at in 0..=story.fs.operations() {
         for seed in 0..3 {
-            let context = format!("crash behind {at} operations, seed {seed}");
+            let context = format!("crash after {at} operations, seed {seed}");
             let (log, report, safe) = story.crash(at, seed * 1000 + at as u64);
             let found = all(&log);
             assert!(log.log_end_offset() >= safe, "{context}: ends at {}, {safe} was safe", log.log_end_offset());

@@ -108,7 +108,7 @@ fn a_read_only_log_after_a_crash_equals_the_recovered_log() {
     for at in 0..=fs.operations() {
         for seed in 0..3 {
             let image = || fs.crash(at, &mut choices(seed * 1000 + at as u64));
-            compared += usize::from(compare(image, small(), &format!("crash behind {at} operations, seed {seed}")));
+            compared += usize::from(compare(image, small(), &format!("crash after {at} operations, seed {seed}")));
         }
     }
     assert!(compared > 200, "{compared}");

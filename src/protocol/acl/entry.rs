@@ -1,4 +1,4 @@
-//! Access control entries, and the filters that select them.
+//! ACLs, and the filters that select them.
 
 use std::net::IpAddr;
 

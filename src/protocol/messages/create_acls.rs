@@ -1,4 +1,4 @@
-//! CreateAcls (key 30): creates access control entries.
+//! CreateAcls (key 30): creates ACLs.
 //!
 //! Versions 1-3.
 //!

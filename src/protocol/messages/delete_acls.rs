@@ -1,4 +1,4 @@
-//! DeleteAcls (key 31): deletes the access control entries that filters select.
+//! DeleteAcls (key 31): deletes the ACLs that filters select.
 //!
 //! Versions 1-3.
 //!

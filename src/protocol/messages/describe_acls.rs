@@ -1,4 +1,4 @@
-//! DescribeAcls (key 29): returns the access control entries that a filter selects.
+//! DescribeAcls (key 29): returns the ACLs that a filter selects.
 //!
 //! Versions 1-3.
 //!

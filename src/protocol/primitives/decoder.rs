@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
-use super::{Place, Str, Version, Versions};
+use super::{FieldPath, Str, Version, Versions};
 
 /// The maximum memory for decoded arrays, per byte of the frame.
 ///
@@ -22,7 +22,7 @@ const MAX_STRING: usize = i16::MAX as usize;
 #[error("{place} at byte {position}: {problem}")]
 pub struct DecodeError {
     /// The field that was being read.
-    pub place: &'static Place,
+    pub place: &'static FieldPath,
     /// The position in the frame, in bytes from its start.
     pub position: usize,
     /// The reason.
@@ -67,7 +67,7 @@ pub enum DecodeProblem {
     /// A uvarint of more than 32 bits.
     #[error("the uvarint has more than 32 bits")]
     VarintTooLong,
-    /// A tagged field with bytes behind its value.
+    /// A tagged field with bytes after its value.
     #[error("tagged field {tag} has {left} bytes after its value")]
     TaggedFieldTooLong {
         /// The field's tag.
@@ -101,7 +101,7 @@ pub struct Decoder {
     position: usize,
     end: usize,
     memory: usize,
-    place: &'static Place,
+    place: &'static FieldPath,
 }
 
 impl Decoder {
@@ -109,7 +109,7 @@ impl Decoder {
     pub fn new(frame: Bytes) -> Decoder {
         let end = frame.len();
         let memory = MEMORY_BASE.saturating_add(end.saturating_mul(MEMORY_PER_BYTE));
-        Decoder { frame, position: 0, end, memory, place: Place::START }
+        Decoder { frame, position: 0, end, memory, place: FieldPath::START }
     }
 
     /// Returns the position in bytes from the start of the frame.
@@ -124,7 +124,7 @@ impl Decoder {
 
     /// Sets the name of the next field, for errors.
     #[inline(always)]
-    pub fn at(&mut self, place: &'static Place) {
+    pub fn at(&mut self, place: &'static FieldPath) {
         self.place = place;
     }
 

@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 use strandline_common::ids::Uuid;
 
-use super::{Place, Version, Versions, Wire};
+use super::{FieldPath, Version, Versions, Wire};
 
 /// Bytes of at least this length are spliced in and not copied. Below it, a copy costs less than writing one more
 /// chunk.
@@ -21,7 +21,7 @@ const MAX_STRING: usize = i16::MAX as usize;
 #[error("{place}: {problem}")]
 pub struct EncodeError {
     /// The field that was being written.
-    pub place: &'static Place,
+    pub place: &'static FieldPath,
     /// The reason.
     pub problem: EncodeProblem,
 }
@@ -63,12 +63,12 @@ pub struct Encoder {
     done: VecDeque<Bytes>,
     done_len: usize,
     head: Vec<u8>,
-    place: &'static Place,
+    place: &'static FieldPath,
 }
 
 impl Default for Encoder {
     fn default() -> Encoder {
-        Encoder { first: Vec::new(), done: VecDeque::new(), done_len: 0, head: Vec::new(), place: Place::START }
+        Encoder { first: Vec::new(), done: VecDeque::new(), done_len: 0, head: Vec::new(), place: FieldPath::START }
     }
 }
 
@@ -107,7 +107,7 @@ impl Encoder {
 
     /// Sets the name of the next field, for errors.
     #[inline(always)]
-    pub fn at(&mut self, place: &'static Place) {
+    pub fn at(&mut self, place: &'static FieldPath) {
         self.place = place;
     }
 
@@ -270,7 +270,7 @@ impl Tags {
     /// Adds `value` with `tag`. Tags must be added in increasing order.
     pub fn put<T: Wire>(
         &mut self,
-        place: &'static Place,
+        place: &'static FieldPath,
         tag: u32,
         value: &T,
         version: Version,

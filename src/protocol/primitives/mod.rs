@@ -90,19 +90,19 @@ impl fmt::Debug for Versions {
 
 /// The field that is being read or written, for errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct FieldPath {
     /// The struct, under Kafka's name.
     pub message: &'static str,
     /// The field.
     pub field: &'static str,
 }
 
-impl Place {
+impl FieldPath {
     /// The start of a frame, before any field.
-    pub const START: &'static Place = &Place { message: "frame", field: "start" };
+    pub const START: &'static FieldPath = &FieldPath { message: "frame", field: "start" };
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FieldPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.message, self.field)
     }

@@ -108,7 +108,7 @@ pub(crate) struct Consumer(Shared);
 pub(crate) struct AsyncConsumer(Shared);
 
 /// The options of a new consumer.
-pub(crate) struct Wanted<'a, 'py> {
+pub(crate) struct ConsumerSpec<'a, 'py> {
     pub(crate) topics: Vec<String>,
     pub(crate) group_id: Option<&'a str>,
     pub(crate) stop_at_end: bool,
@@ -116,11 +116,11 @@ pub(crate) struct Wanted<'a, 'py> {
     pub(crate) keywords: Option<&'a Bound<'py, PyDict>>,
 }
 
-impl Wanted<'_, '_> {
+impl ConsumerSpec<'_, '_> {
     fn make(self, py: Python<'_>, source: &Arc<Source>, shared: bool) -> PyResult<Shared> {
         let own: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, Scope::Consumer, self.config, self.keywords, &own)?;
-        let reader = Reader::new(source.doors()?, &values).map_err(errors::client)?;
+        let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
             reader: tokio::sync::Mutex::new(reader),
@@ -148,14 +148,14 @@ impl Wanted<'_, '_> {
 
 impl Consumer {
     /// Creates a consumer for the cluster of `source`.
-    pub(crate) fn make(py: Python<'_>, source: &Arc<Source>, wanted: Wanted<'_, '_>) -> PyResult<Consumer> {
+    pub(crate) fn make(py: Python<'_>, source: &Arc<Source>, wanted: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
         wanted.make(py, source, false).map(Consumer)
     }
 }
 
 impl AsyncConsumer {
     /// Creates a consumer for the cluster of `source`.
-    pub(crate) fn make(py: Python<'_>, source: &Arc<Source>, wanted: Wanted<'_, '_>) -> PyResult<AsyncConsumer> {
+    pub(crate) fn make(py: Python<'_>, source: &Arc<Source>, wanted: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
         wanted.make(py, source, true).map(AsyncConsumer)
     }
 }
@@ -538,7 +538,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Consumer> {
             let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
-            let wanted = Wanted { topics, group_id, stop_at_end, config: None, keywords: None };
+            let wanted = ConsumerSpec { topics, group_id, stop_at_end, config: None, keywords: None };
             Consumer::make(py, &source, wanted)
         }
 
@@ -629,7 +629,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncConsumer> {
             let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
-            let wanted = Wanted { topics, group_id, stop_at_end, config: None, keywords: None };
+            let wanted = ConsumerSpec { topics, group_id, stop_at_end, config: None, keywords: None };
             AsyncConsumer::make(py, &source, wanted)
         }
 

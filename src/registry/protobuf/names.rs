@@ -16,7 +16,7 @@ pub struct ProtoSchema {
     /// The file itself, and then the imported ones, each with its path.
     files: Vec<(String, ProtoFile)>,
     /// The types, by their full names.
-    types: HashMap<String, Place>,
+    types: HashMap<String, Location>,
     /// The file itself as it was written: in `files`, a repeated field of map entries is a map.
     written: ProtoFile,
     /// The fields that extensions add, by the full name of their message. The names of their types are absolute.
@@ -25,7 +25,7 @@ pub struct ProtoSchema {
 
 /// Where a type is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct Location {
     file: usize,
     /// The indexes of the messages around it, and its own.
     path: Vec<usize>,
@@ -305,14 +305,14 @@ fn parse(text: &str) -> Result<ProtoFile, String> {
 }
 
 fn collect(
-    types: &mut HashMap<String, Place>,
+    types: &mut HashMap<String, Location>,
     file: usize,
     scope: &str,
     messages: &[Message],
     enums: &[Enum],
     path: &mut Vec<usize>,
 ) {
-    let place = |path: &[usize], index, is_enum| Place { file, path: [path, &[index]].concat(), is_enum };
+    let place = |path: &[usize], index, is_enum| Location { file, path: [path, &[index]].concat(), is_enum };
     for (index, of_values) in enums.iter().enumerate() {
         types.entry(full(scope, &of_values.name)).or_insert_with(|| place(path, index, true));
     }

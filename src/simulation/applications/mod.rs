@@ -100,7 +100,7 @@ struct Node {
 
 /// Where a partition is.
 #[derive(Debug, Clone, Copy, Default)]
-struct Place {
+struct Location {
     node: usize,
     /// Its coordinator, if it has one, is being loaded until then.
     loads_until: Duration,
@@ -115,7 +115,7 @@ struct Simulation {
     assignor: Option<&'static str>,
     nodes: [Node; NODES],
     /// The places of the partitions, in the order of the cluster's brokers.
-    places: Vec<Place>,
+    places: Vec<Location>,
     network: Network,
     /// The current metadata.
     view: Arc<ClusterView>,
@@ -149,7 +149,7 @@ impl Simulation {
             1 => Some("cooperative-sticky"),
             _ => None,
         };
-        let places = (0..cluster.brokers.len()).map(|index| Place { node: index % NODES, ..Place::default() });
+        let places = (0..cluster.brokers.len()).map(|index| Location { node: index % NODES, ..Location::default() });
         let mut simulation = Simulation {
             release,
             assignor,

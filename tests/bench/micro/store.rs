@@ -9,7 +9,7 @@ use strandline::store::{self, Store};
 
 use crate::LARGE;
 
-/// Reads a part of an object, as for a consumer of old records.
+/// Reads a part of an object, as for a consumer of remote records.
 #[divan::bench(args = [LARGE, 8 * LARGE])]
 fn read_folder(bencher: Bencher, size: usize) {
     let dir = tempfile::tempdir().unwrap();

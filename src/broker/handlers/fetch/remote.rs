@@ -23,8 +23,8 @@ pub(super) async fn read(fetch: &mut Fetch<'_>) {
         let partition = fetch.found[index].clone();
         let read = async move {
             // Other brokers of the cluster may have an object store although this one has none.
-            let old_segments = partitions.old_segments.as_ref().ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
-            old_segments.fetch(&*partition?, wanted).await
+            let remote_segments = partitions.remote_segments.as_ref().ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
+            remote_segments.fetch(&*partition?, wanted).await
         };
         async move { (index, read.await) }
     };

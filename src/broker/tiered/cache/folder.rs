@@ -1,4 +1,4 @@
-//! Reads old records from a folder without the cache on disk, because the system has them in its page cache.
+//! Reads remote records from a folder without the cache on disk, because the system has them in its page cache.
 //!
 //! The bytes are in memory until their response was sent, so there is a limit for all of them together. The cache serves
 //! readers beyond it. It also continues the read of a reader that did not wait for its end, because a folder can be on a

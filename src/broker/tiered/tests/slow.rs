@@ -66,7 +66,7 @@ async fn new_records_in_the_same_fetch_do_not_wait_for_old_ones() {
     let world = with_old_records(&[]).await;
     world.append("live", NOW).await;
     world.store.set(|_, _| Fate::Hangs);
-    // With the smaller limit, the old records could fill the response.
+    // With the smaller limit, the remote records could fill the response.
     for max_bytes in [1 << 20, 50 << 20] {
         assert_eq!(fetch(&world, &["flights", "live"], max_bytes).await, [EMPTY, RECORDS]);
         assert_eq!(fetch(&world, &["live", "flights"], max_bytes).await, [RECORDS, EMPTY]);

@@ -9,7 +9,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 };
 
 use super::*;
-use crate::network::Wanted;
+use crate::network::MetadataScope;
 
 #[tokio::test]
 async fn a_partition_without_a_leader_holds_up_no_other() {
@@ -22,8 +22,8 @@ async fn a_partition_without_a_leader_holds_up_no_other() {
         response.topics[0].partitions[1].leader_id = leader.load(Ordering::SeqCst);
         Answer::Reply(response)
     });
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "earliest")]);
     consumer.assign([name(0), name(1)]).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await, (0..8).collect::<Vec<_>>());
     elected.store(1, Ordering::SeqCst);
@@ -54,12 +54,12 @@ async fn after_an_unclean_election_reading_continues_where_the_logs_diverge() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
     let epoch = truncated(&broker);
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "earliest"), ("metadata.max.age.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "earliest"), ("metadata.max.age.ms", "1000")]);
     consumer.assign([name(0)]).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(Wanted::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataScope::All, false)).await.unwrap();
     state.lock().logs.insert(0, (0, 12));
     assert_eq!(read(&clock, &mut consumer, 8).await, (4..12).collect::<Vec<_>>());
 }
@@ -69,13 +69,13 @@ async fn without_a_reset_policy_the_error_has_the_lost_offsets() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let epoch = truncated(&broker);
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "none")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "none")]);
     consumer.assign([name(0)]).unwrap();
     consumer.seek(&name(0), 0).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(Wanted::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataScope::All, false)).await.unwrap();
     let error = while_time_passes(&clock, consumer.poll(None, Duration::from_secs(5))).await.unwrap_err();
     assert!(error.to_string().contains("t-0 lost records that this consumer has read, from offset 4 to 7"), "{error}");
 }
@@ -95,8 +95,8 @@ async fn a_missing_topic_is_read_once_it_exists() {
         }
         Answer::Reply(response)
     });
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[]);
     let missing = while_time_passes(&clock, consumer.assign_topics(&["t".to_owned()])).await.unwrap();
     assert_eq!(missing, ["t".into()]);
     assert!(while_time_passes(&clock, consumer.poll(None, Duration::from_secs(1))).await.unwrap().batches.is_empty());
@@ -109,8 +109,8 @@ async fn a_missing_topic_is_read_once_it_exists() {
 async fn a_poll_waits_for_a_commit_only_until_its_timeout() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g"), ("auto.offset.reset", "earliest")]);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     read(&clock, &mut consumer, 8).await;

@@ -13,9 +13,9 @@ const LONG: Duration = Duration::from_secs(600);
 const SHORT: Duration = Duration::from_secs(1);
 
 /// Returns a member of group `g` that has polled its partitions.
-async fn joined(doors: &Doors, clock: &ManualClock, pairs: &[(&str, &str)]) -> Consumer {
+async fn joined(connector: &Connector, clock: &ManualClock, pairs: &[(&str, &str)]) -> Consumer {
     let pairs: Vec<_> = [("group.id", "g"), ("auto.offset.reset", "earliest")].iter().chain(pairs).copied().collect();
-    let mut consumer = consumer(doors, &pairs);
+    let mut consumer = consumer(connector, &pairs);
     consumer.subscribe(["t"]).unwrap();
     while poll(clock, &mut consumer).await.events.is_empty() {}
     consumer
@@ -41,9 +41,9 @@ async fn a_member_commits_and_leaves_while_its_group_rebalances() {
     for assignor in ["range", "cooperative-sticky"] {
         let broker = FakeBroker::new(1);
         let state = serve(&broker, logs(&[(0, 8)]));
-        let (doors, clock) = doors(&broker);
+        let (connector, clock) = connector(&broker);
         let pairs = [("partition.assignment.strategy", assignor), ("enable.auto.commit", "false")];
-        let mut consumer = joined(&doors, &clock, &pairs).await;
+        let mut consumer = joined(&connector, &clock, &pairs).await;
         rebalance(&broker, &state, &clock, &mut consumer).await;
         let began = clock.monotonic();
         let offsets = HashMap::from([(name(0), CommittedOffset::new(3))]);
@@ -67,9 +67,9 @@ async fn a_consumer_that_is_closed_during_its_first_join_leaves() {
         }
         _ => Answer::Later(LONG, JoinGroupResponse::default()),
     });
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     for timeout in [1, 20, 2000].map(Duration::from_millis) {
-        let mut consumer = consumer(&doors, &[("group.id", "g")]);
+        let mut consumer = consumer(&connector, &[("group.id", "g")]);
         consumer.subscribe(["t"]).unwrap();
         let joins = broker.count(ApiKey::JoinGroup);
         while broker.count(ApiKey::JoinGroup) == joins {
@@ -86,8 +86,8 @@ async fn a_consumer_that_never_reached_its_group_is_closed_at_once() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     broker.on(|_: FindCoordinatorRequest, _| Answer::Silence);
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g")]);
     consumer.subscribe(["t"]).unwrap();
     while_time_passes(&clock, consumer.poll(None, Duration::from_secs(2))).await.unwrap();
     let began = clock.monotonic();
@@ -99,8 +99,8 @@ async fn a_consumer_that_never_reached_its_group_is_closed_at_once() {
 async fn a_consumer_that_was_not_polled_cannot_commit_any_more() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = joined(&doors, &clock, &[("max.poll.interval.ms", "60000")]).await;
+    let (connector, clock) = connector(&broker);
+    let mut consumer = joined(&connector, &clock, &[("max.poll.interval.ms", "60000")]).await;
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     let committer = consumer.committer().unwrap();
     while_time_passes(&clock, clock.sleep(Duration::from_secs(70))).await;
@@ -119,8 +119,8 @@ async fn a_consumer_that_was_not_polled_cannot_commit_any_more() {
 async fn a_refused_commit_ends_the_membership() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = joined(&doors, &clock, &[("enable.auto.commit", "false")]).await;
+    let (connector, clock) = connector(&broker);
+    let mut consumer = joined(&connector, &clock, &[("enable.auto.commit", "false")]).await;
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     broker.on(|request: OffsetCommitRequest, _| {
         assert_eq!((&*request.member_id, request.generation_id_or_member_epoch), ("m-1", 1));
@@ -138,8 +138,8 @@ async fn a_refused_commit_ends_the_membership() {
 async fn a_position_that_is_set_needs_no_reset_policy() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("auto.offset.reset", "none")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("auto.offset.reset", "none")]);
     consumer.assign([name(0)]).unwrap();
     while_time_passes(&clock, clock.sleep(SHORT)).await;
     consumer.seek(&name(0), 5).unwrap();
@@ -170,8 +170,8 @@ async fn a_consumer_whose_join_has_no_answer_yet_leaves() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let heartbeats = coordinate(&broker, Duration::from_millis(300));
-    let (doors, clock) = doors(&broker);
-    let mut consumer = consumer(&doors, &[("group.id", "g"), ("group.protocol", "consumer")]);
+    let (connector, clock) = connector(&broker);
+    let mut consumer = consumer(&connector, &[("group.id", "g"), ("group.protocol", "consumer")]);
     consumer.subscribe(["t"]).unwrap();
     while heartbeats.lock().is_empty() {
         while_time_passes(&clock, consumer.poll(None, Duration::from_millis(10))).await.unwrap();
@@ -187,9 +187,9 @@ async fn a_member_that_was_not_polled_returns_under_its_id() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let heartbeats = coordinate(&broker, Duration::ZERO);
-    let (doors, clock) = doors(&broker);
+    let (connector, clock) = connector(&broker);
     let pairs = [("group.protocol", "consumer"), ("max.poll.interval.ms", "20000"), ("enable.auto.commit", "false")];
-    let mut consumer = joined(&doors, &clock, &pairs).await;
+    let mut consumer = joined(&connector, &clock, &pairs).await;
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     while_time_passes(&clock, clock.sleep(Duration::from_secs(30))).await;
     let error = while_time_passes(&clock, consumer.commit(None)).await.unwrap_err();

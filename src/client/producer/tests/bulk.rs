@@ -48,8 +48,8 @@ async fn written_rows_are_counted_and_failed_rows_are_listed() {
             (partition == 1 && seen == 2).then_some(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
         }),
     );
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "150"), ("linger.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "150"), ("linger.ms", "1000")]);
     let mut bulk = bulk(&clock, &producer).await;
     send_all(&clock, &mut bulk, &numbers(100), 2).await;
     let start = clock.monotonic();
@@ -78,8 +78,8 @@ async fn each_record_of_a_split_batch_has_its_own_result() {
         batch.record_count() > 4 || body.iter().any(|record| record.unwrap().value == Some(b"13"))
     };
     let log = serve(&broker, Box::new(move |batch, _| refused(batch).then_some(ErrorCode::MESSAGE_TOO_LARGE)));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "400"), ("compression.type", "lz4")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "400"), ("compression.type", "lz4")]);
     let mut bulk = bulk(&clock, &producer).await;
     send_all(&clock, &mut bulk, &numbers(60), 1).await;
     let report = finish(&clock, bulk).await;
@@ -93,8 +93,8 @@ async fn each_record_of_a_split_batch_has_its_own_result() {
 async fn bulk_sends_that_share_batches_report_only_their_own_records() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("batch.size", "500"), ("linger.ms", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("batch.size", "500"), ("linger.ms", "1000")]);
     let (mut one, mut two) = (bulk(&clock, &producer).await, bulk(&clock, &producer).await);
     for number in 0..10 {
         assert!(one.send(number, &record("one", 0), NOW).unwrap());
@@ -112,8 +112,8 @@ async fn bulk_sends_that_share_batches_report_only_their_own_records() {
 async fn an_invalid_record_does_not_stop_the_others() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("max.request.size", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("max.request.size", "1000")]);
     let mut bulk = bulk(&clock, &producer).await;
     let large = "x".repeat(2000);
     assert!(bulk.send(0, &record(&large, 0), NOW).unwrap());
@@ -130,8 +130,8 @@ async fn an_invalid_record_does_not_stop_the_others() {
 async fn a_bulk_send_waits_for_buffer_memory_while_batches_are_written() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("buffer.memory", "1000"), ("batch.size", "500"), ("max.block.ms", "2000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("buffer.memory", "1000"), ("batch.size", "500"), ("max.block.ms", "2000")]);
     let mut first = bulk(&clock, &producer).await;
     send_all(&clock, &mut first, &numbers(500), 1).await;
     assert_eq!(finish(&clock, first).await.written[&0].count, 500);

@@ -17,8 +17,8 @@ fn hand(line: &Arc<RecordQueue>, reports: &Reports, number: usize, topic: &str) 
 async fn records_of_an_unknown_topic_keep_their_order() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let line = RecordQueue::new(producer(&doors, &[]));
+    let (connector, clock) = connector(&broker);
+    let line = RecordQueue::new(producer(&connector, &[]));
     let reports = Reports::default();
     for number in 0..50 {
         assert!(hand(&line, &reports, number, "t").unwrap().is_none(), "the topic was not requested yet");
@@ -38,8 +38,8 @@ async fn records_of_an_unknown_topic_keep_their_order() {
 async fn a_missing_topic_fails_only_its_own_records() {
     let broker = FakeBroker::new(1);
     serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let line = RecordQueue::new(producer(&doors, &[("max.block.ms", "1000")]));
+    let (connector, clock) = connector(&broker);
+    let line = RecordQueue::new(producer(&connector, &[("max.block.ms", "1000")]));
     let reports = Reports::default();
     let start = clock.monotonic();
     for number in 0..10 {
@@ -61,8 +61,8 @@ async fn a_missing_topic_fails_only_its_own_records() {
 async fn the_queue_is_bounded() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let line = RecordQueue::new(producer(&doors, &[("buffer.memory", "100000"), ("batch.size", "1000")]));
+    let (connector, clock) = connector(&broker);
+    let line = RecordQueue::new(producer(&connector, &[("buffer.memory", "100000"), ("batch.size", "1000")]));
     let reports = Reports::default();
     let large = "x".repeat(10_000);
     let record = Record { topic: "t", value: Some(large.as_bytes()), ..Record::default() };
@@ -83,8 +83,8 @@ async fn the_queue_is_bounded() {
 async fn closing_fails_the_records_that_are_still_queued() {
     let broker = FakeBroker::new(1);
     serve(&broker, Box::new(|_, _| None));
-    let (doors, clock) = doors(&broker);
-    let line = RecordQueue::new(producer(&doors, &[]));
+    let (connector, clock) = connector(&broker);
+    let line = RecordQueue::new(producer(&connector, &[]));
     let reports = Reports::default();
     hand(&line, &reports, 0, "missing").unwrap();
     while_time_passes(&clock, line.close(Duration::from_millis(10))).await;

@@ -113,8 +113,8 @@ async fn transaction(clock: &ManualClock, producer: &Producer, values: &[&str], 
 async fn a_producer_continues_after_an_abort() {
     let broker = FakeBroker::new(2);
     let state = serve_old(&broker, || (ErrorCode::NONE, Duration::ZERO));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("transactional.id", "shop"), ("linger.ms", "0")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("transactional.id", "shop"), ("linger.ms", "0")]);
     for (value, committed) in [("first", true), ("mistake", false), ("second", true)] {
         transaction(&clock, &producer, &[value], committed).await.unwrap();
     }
@@ -132,8 +132,8 @@ async fn an_aborted_transaction_leaves_nothing_to_the_next_one() {
             // The second transaction is aborted before this answer.
             if answers == 2 { (failure, Duration::from_millis(30)) } else { (ErrorCode::NONE, Duration::ZERO) }
         });
-        let (doors, clock) = doors(&broker);
-        let producer = producer(&doors, &[("transactional.id", "shop"), ("linger.ms", "0")]);
+        let (connector, clock) = connector(&broker);
+        let producer = producer(&connector, &[("transactional.id", "shop"), ("linger.ms", "0")]);
         transaction(&clock, &producer, &["first"], true).await.unwrap();
         transaction(&clock, &producer, &["mistake"], false).await.unwrap();
         transaction(&clock, &producer, &["second", "third"], true).await.unwrap();
@@ -147,8 +147,8 @@ async fn an_aborted_transaction_leaves_nothing_to_the_next_one() {
 async fn a_record_that_is_too_large_fails_its_transaction() {
     let broker = FakeBroker::new(2);
     let state = serve_old(&broker, || (ErrorCode::NONE, Duration::ZERO));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("transactional.id", "shop"), ("max.request.size", "1000")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("transactional.id", "shop"), ("max.request.size", "1000")]);
     while_time_passes(&clock, producer.begin_transaction()).await.unwrap();
     drop(while_time_passes(&clock, send(&producer, "small", Some(0))).await.unwrap());
     let error = while_time_passes(&clock, send(&producer, &"x".repeat(2000), Some(0))).await.unwrap_err();
@@ -165,8 +165,8 @@ async fn a_record_that_is_too_large_fails_its_transaction() {
 async fn nothing_is_committed_after_the_closing() {
     let broker = FakeBroker::new(1);
     let state = serve_old(&broker, || (ErrorCode::CONCURRENT_TRANSACTIONS, Duration::ZERO));
-    let (doors, clock) = doors(&broker);
-    let producer = producer(&doors, &[("transactional.id", "shop")]);
+    let (connector, clock) = connector(&broker);
+    let producer = producer(&connector, &[("transactional.id", "shop")]);
     while_time_passes(&clock, producer.begin_transaction()).await.unwrap();
     let delivery = while_time_passes(&clock, send(&producer, "late", Some(0))).await.unwrap();
     while_time_passes(&clock, producer.close(Duration::from_secs(1))).await;

@@ -35,7 +35,7 @@ const MOST_UNUSED: usize = 16 << 10;
 
 /// How many records a member wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted {
+pub struct AcquireLimit {
     /// The number of records.
     pub records: i64,
     /// Whether it must not get more. Otherwise it gets whole batches.
@@ -82,7 +82,7 @@ impl SharePartition {
     pub fn acquire(
         &mut self,
         member: &MemberId,
-        wanted: Wanted,
+        wanted: AcquireLimit,
         offset: Offset,
         batches: impl IntoIterator<Item = LogBatch>,
         now: Timestamp,
@@ -149,7 +149,7 @@ impl SharePartition {
         &mut self,
         haul: &mut Haul,
         member: &MemberId,
-        wanted: Wanted,
+        wanted: AcquireLimit,
         (first, last): (Offset, Offset),
         now: Timestamp,
     ) {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::acknowledge::{Acknowledgement, Decision, is_well_formed};
-use super::acquire::{Acquired, LogBatch, Wanted};
+use super::acquire::{Acquired, LogBatch, AcquireLimit};
 use super::*;
 use crate::share::states::{Progress, States};
 
 const LOCK_MS: i64 = 30_000;
-const ANY: Wanted = Wanted { records: 500, is_strict: false, range: 500 };
+const ANY: AcquireLimit = AcquireLimit { records: 500, is_strict: false, range: 500 };
 
 fn rules() -> ShareRules {
     ShareRules { lock_ms: LOCK_MS, delivery_limit: 5, max_locks: 2_000, may_renew: true, has_dead_letters: false }
@@ -65,7 +65,7 @@ impl Story {
         self.follow(step);
     }
 
-    fn acquire(&mut self, member: &str, wanted: Wanted) -> Vec<(Offset, Offset, i16)> {
+    fn acquire(&mut self, member: &str, wanted: AcquireLimit) -> Vec<(Offset, Offset, i16)> {
         let Some(offset) = self.partition.next_offset() else { return Vec::new() };
         let batches = self.batches.iter().filter(|batch| batch.last >= offset).copied();
         let acquired = self.partition.acquire(&Arc::from(member), wanted, offset, batches, self.now);
@@ -97,9 +97,9 @@ fn accepted_records_move_the_start_offset() {
 fn whole_batches_are_locked_unless_the_limit_is_strict() {
     let batches = [(0, 9), (10, 19), (20, 29)];
     let mut story = Story::new(rules(), &batches);
-    assert_eq!(story.acquire("a", Wanted { records: 12, is_strict: false, range: 5 }), [(0, 9, 1), (10, 19, 1)]);
+    assert_eq!(story.acquire("a", AcquireLimit { records: 12, is_strict: false, range: 5 }), [(0, 9, 1), (10, 19, 1)]);
     let mut story = Story::new(rules(), &batches);
-    let strict = Wanted { records: 12, is_strict: true, range: 500 };
+    let strict = AcquireLimit { records: 12, is_strict: true, range: 500 };
     assert_eq!(story.acquire("a", strict), [(0, 11, 1)]);
     assert_eq!(story.acquire("b", strict), [(12, 23, 1)]);
     assert_eq!(story.acquire("c", strict), [(24, 29, 1)]);
@@ -109,7 +109,7 @@ fn whole_batches_are_locked_unless_the_limit_is_strict() {
 fn a_released_record_keeps_its_count_until_it_is_given_up() {
     let mut story = Story::new(rules(), &[(0, 0), (1, 1)]);
     for count in 1..=5 {
-        assert_eq!(story.acquire("a", Wanted { records: 1, ..ANY }), [(0, 0, count)]);
+        assert_eq!(story.acquire("a", AcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
         story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
     }
     assert_eq!(story.partition.start(), 1, "it was given up");
@@ -155,7 +155,7 @@ fn the_lock_of_a_record_that_comes_alone_expires() {
     assert_eq!(story.acquire("a", ANY), [(0, 1, 1)]);
     story.acknowledge(0, "a", &[one(0, 1, Decision::Release)]);
     for count in 2..=3 {
-        assert_eq!(story.acquire("a", Wanted { records: 1, is_strict: true, range: 500 }), [(0, 0, count)]);
+        assert_eq!(story.acquire("a", AcquireLimit { records: 1, is_strict: true, range: 500 }), [(0, 0, count)]);
         story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
     }
     assert_eq!(story.acquire("a", ANY), [(0, 0, 4)]);
@@ -330,7 +330,7 @@ proptest! {
         for event in events {
             match event {
                 Event::Acquire { member, records, is_strict } => {
-                    let wanted = Wanted { records, is_strict, range: 10 };
+                    let wanted = AcquireLimit { records, is_strict, range: 10 };
                     let ranges = story.acquire(MEMBERS[member], wanted);
                     let got: Vec<(Offset, i16)> =
                         ranges.iter().flat_map(|(first, last, count)| (*first..=*last).map(|at| (at, *count))).collect();

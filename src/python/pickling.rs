@@ -24,7 +24,7 @@ use strandline::log::fs::RealFs;
 use strandline::protocol::ErrorCode;
 
 use super::source::Source;
-use super::store_logs::{self, StorePlace};
+use super::store_logs::{self, StoreLocation};
 use super::{data_dir, errors, runtime, scan};
 
 /// The format version in the dict: other versions may store other values.
@@ -32,7 +32,7 @@ const FORMAT: u32 = 1;
 
 /// How another process finds the topic.
 #[derive(Clone)]
-pub(crate) enum Place {
+pub(crate) enum Location {
     /// At these servers, with these config keys for its clients.
     Cluster {
         /// `host:port,...`
@@ -43,21 +43,21 @@ pub(crate) enum Place {
     /// In this data dir.
     DataDir(PathBuf),
     /// In this object store.
-    Store(StorePlace),
+    Store(StoreLocation),
 }
 
 /// Converts a scan to a dict.
-pub(crate) fn write<'py>(py: Python<'py>, place: &Place, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
+pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
     let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed } = scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
     match place {
-        Place::Cluster { bootstrap, config } => {
+        Location::Cluster { bootstrap, config } => {
             dict.set_item("bootstrap_servers", &**bootstrap)?;
             dict.set_item("config", PyList::new(py, config.iter())?)?;
         }
-        Place::DataDir(path) => dict.set_item("data_dir", path.as_os_str())?,
-        Place::Store(StorePlace { url, options, cluster_id }) => {
+        Location::DataDir(path) => dict.set_item("data_dir", path.as_os_str())?,
+        Location::Store(StoreLocation { url, options, cluster_id }) => {
             dict.set_item("object_store", url)?;
             dict.set_item("options", options.clone())?;
             dict.set_item("cluster_id", cluster_id)?;
@@ -92,7 +92,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Place, scan: &Scan, auto: bool
 }
 
 /// Returns the scan of a dict, the place of its topic, and whether the user left the layout to `auto`.
-pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, Place, bool)> {
+pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, Location, bool)> {
     let format: u32 = item(dict, "format")?;
     if format != FORMAT {
         return Err(PyValueError::new_err(format!(
@@ -139,7 +139,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
 }
 
 /// The place of a topic, its records, and a function that returns the schemas of its values or keys.
-type Opened<'a> = (Place, SharedSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
+type Opened<'a> = (Location, SharedSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
 
 /// Opens the topic in this process: at the cluster's address, or in the data dir.
 fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> PyResult<Opened<'py>> {
@@ -157,13 +157,13 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> Py
             let path = path.clone();
             move |form| data_dir::schemas(py, &path, form)
         };
-        return Ok((Place::DataDir(path), Arc::new(source), Box::new(schemas)));
+        return Ok((Location::DataDir(path), Arc::new(source), Box::new(schemas)));
     }
     if let Some(url) = dict.get_item("object_store")? {
         let (options, cluster_id) = (item(dict, "options")?, item(dict, "cluster_id")?);
-        let place = StorePlace { url: url.extract()?, options, cluster_id };
+        let place = StoreLocation { url: url.extract()?, options, cluster_id };
         let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
-        return Ok((Place::Store(place), Arc::new(source), Box::new(scan::store_schemas)));
+        return Ok((Location::Store(place), Arc::new(source), Box::new(scan::store_schemas)));
     }
     let bootstrap: String = item(dict, "bootstrap_servers")?;
     let config: Vec<(String, String)> = item(dict, "config")?;
@@ -172,7 +172,7 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanParts) -> Py
     let fetched = FetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
     let fetched = store_logs::joined(&source, fetched)?;
     let schemas = move |form| scan::Origin::Cluster(&source).schemas(py, form);
-    let place = Place::Cluster { bootstrap: bootstrap.into(), config: config.into() };
+    let place = Location::Cluster { bootstrap: bootstrap.into(), config: config.into() };
     Ok((place, fetched, Box::new(schemas)))
 }
 

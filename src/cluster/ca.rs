@@ -1,4 +1,4 @@
-//! A certificate authority that is made for one cluster, and the certificates that it signs.
+//! A CA that is made for one cluster, and the certificates that it signs.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
 use strandline_common::datetime;
@@ -36,8 +36,8 @@ impl Validity {
     }
 }
 
-/// An authority with its key.
-pub(super) struct Authority {
+/// A CA with its key.
+pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     validity: Option<Validity>,
     /// Its certificate in PEM.
@@ -46,9 +46,9 @@ pub(super) struct Authority {
     pub(super) key: String,
 }
 
-impl Authority {
-    /// Makes an authority. Without a validity its certificates do not expire.
-    pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<Authority, String> {
+impl CertificateAuthority {
+    /// Makes a CA. Without a validity its certificates do not expire.
+    pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
         let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
         let key = KeyPair::generate().map_err(fail)?;
         let mut own = CertificateParams::default();
@@ -60,7 +60,7 @@ impl Authority {
         }
         let certificate = own.self_signed(&key).map_err(fail)?.pem();
         let text = key.serialize_pem();
-        Ok(Authority { issuer: Issuer::new(own, key), validity, certificate, key: text })
+        Ok(CertificateAuthority { issuer: Issuer::new(own, key), validity, certificate, key: text })
     }
 
     /// Returns a certificate for a node with these host names and addresses, and its key, in PEM.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use strandline_config::security::SecurityKeys;
 use strandline_config::{Scope, Values, broker as key};
-use strandline_connection::Doors;
+use strandline_connection::Connector;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, Origin};
 use strandline_registry::percent;
@@ -36,25 +36,25 @@ const LARGEST: usize = 64 << 20;
 
 /// Another catalog.
 #[derive(Debug)]
-pub(crate) struct Outside {
+pub(crate) struct ExternalCatalog {
     url: Url,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
-    doors: Doors,
+    connector: Connector,
     /// The beginning of all paths, which the catalog names, once the namespace exists.
     prefix: OnceCell<String>,
 }
 
-impl Outside {
+impl ExternalCatalog {
     /// Returns the catalog in a broker's configs; `None` if there is none.
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub(crate) fn of(values: &Values, doors: &Doors) -> Result<Option<Outside>, String> {
+    pub(crate) fn of(values: &Values, connector: &Connector) -> Result<Option<ExternalCatalog>, String> {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
-        Ok(Some(Outside { url, options, tls, doors: doors.clone(), prefix: OnceCell::new() }))
+        Ok(Some(ExternalCatalog { url, options, tls, connector: connector.clone(), prefix: OnceCell::new() }))
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -164,8 +164,8 @@ impl Outside {
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
         let content = Content { method, body, largest: LARGEST };
         let response = tokio::select! {
-            response = exchange(&self.doors.transport, tls, url, &headers, content) => response?,
-            () = self.doors.clock.sleep(PATIENCE) => {
+            response = exchange(&self.connector.transport, tls, url, &headers, content) => response?,
+            () = self.connector.clock.sleep(PATIENCE) => {
                 return Err(format!("{}:{}: no answer within {PATIENCE:?}", url.host, url.port));
             }
         };
@@ -232,10 +232,10 @@ pub(crate) fn check(values: &Values) -> Result<(), String> {
 
 impl Tables {
     /// Sends a table to the other catalog, if there is one. Returns whether the copy there is up to date.
-    pub(super) async fn send_outside(&self, name: &str, own: &TableMetadata) -> bool {
+    pub(super) async fn send_to_external(&self, name: &str, own: &TableMetadata) -> bool {
         let sent = async {
-            let Some(outside) = self.outside()? else { return Ok(()) };
-            outside.send(name, own).await
+            let Some(external) = self.external()? else { return Ok(()) };
+            external.send(name, own).await
         };
         let warn = |error: &String| {
             tracing::warn!(table = name, error, "could not send a commit to the other catalog: trying again later");
@@ -244,13 +244,13 @@ impl Tables {
     }
 
     /// Returns the other catalog with the current options, which change when a token expires.
-    fn outside(&self) -> Result<Option<Arc<Outside>>, String> {
-        let (values, mut outside) = (self.node.values(), self.outside.lock());
+    fn external(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
+        let (values, mut external) = (self.node.values(), self.external.lock());
         if let Some(known) = &*outside
             && known.options != options(&values)?
         {
-            *outside = Outside::of(&values, &known.doors)?.map(Arc::new);
+            *outside = ExternalCatalog::of(&values, &known.connector)?.map(Arc::new);
         }
-        Ok(outside.clone())
+        Ok(external.clone())
     }
 }
