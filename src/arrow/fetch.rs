@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use strandline_client::fetch::{FetchBatches, FetchedBatches};
-use strandline_client::network::{Network, MetadataScope};
+use strandline_client::network::{MetadataScope, Network};
 use strandline_client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
@@ -109,7 +109,8 @@ impl FetchSource {
     /// Returns the current number of partitions.
     async fn partition_count(&self) -> Result<usize> {
         let topic = [self.topic.clone()];
-        let view = retrying(&self.network, self.within, || self.network.refresh(MetadataScope::Topics(&topic), false)).await?;
+        let view =
+            retrying(&self.network, self.within, || self.network.refresh(MetadataScope::Topics(&topic), false)).await?;
         match (view.topics.get(&self.topic), view.errors.get(&self.topic)) {
             (Some(topic), None) => {
                 if !topic.id.is_zero() {

@@ -34,22 +34,22 @@
 mod column;
 mod encode;
 pub mod encoders;
-pub mod error;
-pub mod fetch;
+mod error;
+mod fetch;
 pub mod files;
 pub mod follow;
 mod headers;
 mod infer;
 pub mod json;
 mod objects;
-pub mod parts;
+mod parts;
 pub mod plan;
 mod problems;
 mod rows;
 pub mod scan;
 pub mod schema;
 pub mod schema_values;
-pub mod send;
+mod send;
 pub mod source;
 pub mod store;
 

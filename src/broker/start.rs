@@ -122,7 +122,8 @@ impl Broker {
             nodes::check(&to_brokers).map_err(wrong)?;
         }
         let runtime = tokio::runtime::Handle::current();
-        let connector = Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
+        let connector =
+            Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
         let node_id = rules::node_id(&properties);
         let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
         let opening = {

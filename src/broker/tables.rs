@@ -43,8 +43,10 @@ pub struct TableProvider {
     /// Checks the configs of catalogs, at the start and before they change.
     pub check: fn(&Values) -> Result<(), String>,
     /// Creates the service, before the log cleaner runs for the first time.
-    pub create: fn(BrokerHandle, Option<Store>) -> Result<Arc<dyn TableService>, String>,
+    pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedService, String>,
 }
+
+type SharedService = Arc<dyn TableService>;
 
 /// What a [`TableService`] may use of its broker.
 #[derive(Debug)]

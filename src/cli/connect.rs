@@ -117,7 +117,9 @@ fn runtime() -> std::io::Result<Runtime> {
 }
 
 /// Runs a command that connects to a cluster, on a runtime that ends with it.
-pub(super) fn run<F: Future<Output = Result<(), Failure>>>(command: impl FnOnce(Connector) -> F) -> Result<(), Failure> {
+pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
+    command: impl FnOnce(Connector) -> F,
+) -> Result<(), Failure> {
     let runtime = runtime()?;
     let done = runtime.block_on(async {
         let runtime = Handle::current();

@@ -49,8 +49,9 @@ impl Console {
         let values = self.connect.values(Scope::Admin, &own)?;
         let registry = self.connect.registry(self.schema_registry.as_deref())?;
         connect::run(async |connector| {
-            let registry = registry
-                .map(|settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone())));
+            let registry = registry.map(|settings| {
+                Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()))
+            });
             let mut terminate = signal(SignalKind::terminate())?;
             let admin = Admin::new(connector, &values)?;
             // A wrong address is reported here, and not in the page.

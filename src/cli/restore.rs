@@ -99,7 +99,9 @@ impl Verify {
             (None, false) => "is undamaged, but lacks records (--store checks them)",
             (Some(url), false) => {
                 let files = Files::new(Store::open(url, &store_options(&self.options)?)?);
-                connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
+                connect::run_outside(|connector| {
+                    Ok(connector.runtime.block_on(check_references(&files, &references))?)
+                })?;
                 "is complete together with the store"
             }
         };

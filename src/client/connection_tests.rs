@@ -17,7 +17,7 @@ use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use crate::config::NetworkConfig;
-use crate::network::{Network, MetadataScope};
+use crate::network::{MetadataScope, Network};
 
 fn options() -> ConnectionOptions {
     let (connect_timeout, request_timeout) = (Duration::from_secs(10), Duration::from_secs(30));

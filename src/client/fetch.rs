@@ -13,7 +13,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchError, batches};
 
-use super::network::{Network, Purpose, MetadataScope};
+use super::network::{MetadataScope, Network, Purpose};
 use super::offsets::{local_start, retrying};
 use super::{ClientError, Result};
 

@@ -28,6 +28,6 @@ pub mod notices;
 pub mod offsets;
 pub mod producer;
 pub mod queue;
-pub mod trouble;
+mod trouble;
 
 pub use strandline_connection::{ClientError, Connector, Result};

@@ -21,7 +21,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::network::{Network, Purpose, MetadataScope};
+use super::network::{MetadataScope, Network, Purpose};
 use super::trouble::{self, EARLY, MISSING};
 use super::{ClientError, Result};
 

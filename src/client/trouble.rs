@@ -26,7 +26,7 @@ pub(super) fn warn(error: &ClientError) {
 
 /// The current failures, by subject: an address, a topic, a group.
 #[derive(Debug, Default)]
-pub struct Troubles(Mutex<HashMap<String, Trouble>>);
+pub(crate) struct Troubles(Mutex<HashMap<String, Trouble>>);
 
 #[derive(Debug)]
 struct Trouble {

@@ -130,7 +130,12 @@ impl Connection {
     /// # Errors
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
     /// for a broker that does not support ApiVersions.
-    pub async fn dial(connector: &Connector, host: &str, port: u16, options: ConnectionOptions) -> Result<Arc<Connection>> {
+    pub async fn dial(
+        connector: &Connector,
+        host: &str,
+        port: u16,
+        options: ConnectionOptions,
+    ) -> Result<Arc<Connection>> {
         Connection::dial_watched(connector, host, port, options, &Mutex::default()).await
     }
 

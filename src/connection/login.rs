@@ -103,9 +103,11 @@ impl Connection {
             code => return Err(ClientError::kafka(code, context)),
         }
         let (mut exchange, mut message) =
-            login.begin(&self.connector.transport, &self.connector.clock).await.map_err(|error| match error.retriable {
-                true => ClientError::disconnected(self.address(), error.sentence),
-                false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
+            login.begin(&self.connector.transport, &self.connector.clock).await.map_err(|error| {
+                match error.retriable {
+                    true => ClientError::disconnected(self.address(), error.sentence),
+                    false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
+                }
             })?;
         loop {
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };

@@ -1,4 +1,5 @@
 //! A scripted broker in memory, for tests of the client and of the modules that use it.
+#![allow(clippy::unwrap_used)]
 
 use std::collections::HashMap;
 use std::io;

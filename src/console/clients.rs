@@ -24,12 +24,12 @@ pub trait PushedMetrics: Debug + Send + Sync {
 }
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Params {
+pub(super) struct Selection {
     /// A part of the client's id, its library or its attributes; or of a metric's name or attributes.
     search: Option<String>,
 }
 
-impl Params {
+impl Selection {
     /// Returns whether one of `texts` has the part that is searched for.
     fn matches(&self, texts: &[&str]) -> bool {
         let search = self.search.as_deref().unwrap_or_default().to_lowercase();
@@ -70,7 +70,7 @@ pub(super) struct OneClient {
 /// Answers `GET /api/clients`; with null if the brokers do not run in this process.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Params>,
+    Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Json<Option<Rows<ClientRow>>> {
     let Some(pushed) = &console.options.pushed else { return Json(None) };
@@ -84,7 +84,7 @@ pub(super) async fn list(
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(instance): Path<String>,
-    Params(wanted): Params<Params>,
+    Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<OneClient>, Problem> {
     let samples = match &console.options.pushed {

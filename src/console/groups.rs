@@ -19,14 +19,14 @@ use super::lag::{self, Lags};
 const AT_ONCE: usize = 8;
 
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Params {
+pub(super) struct Selection {
     /// A part of the id.
     search: Option<String>,
 }
 
 /// The parameters of one group. Its id is no part of the path, because a group may be called `..`.
 #[derive(Debug, Deserialize)]
-pub(super) struct GroupParams {
+pub(super) struct GroupQuery {
     #[serde(default)]
     id: String,
     /// Whether to list the partitions with the most lag first.
@@ -50,7 +50,7 @@ pub(super) struct GroupRow {
 /// Answers `GET /api/groups`.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Params>,
+    Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<GroupRow>>, Problem> {
     // The leaders of all topics must be known for the end offsets.
@@ -161,7 +161,7 @@ struct LagRow {
 /// Answers `GET /api/group`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
-    Params(GroupParams { id, by_lag }): Params<GroupParams>,
+    Params(GroupQuery { id, by_lag }): Params<GroupQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
     console.ask(console.admin().list_topics(true)).await?;

@@ -34,7 +34,7 @@ mod lag;
 mod metrics;
 mod page;
 mod partitions;
-pub mod records;
+mod records;
 mod server;
 mod sizes;
 mod subjects;

@@ -18,7 +18,7 @@ const MOST_LINES: usize = 5_000;
 const MOST_PAIRS: usize = 4_000_000;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Params {
+pub(super) struct Selection {
     /// A part of the names, in any case.
     search: Option<String>,
     name: Option<String>,
@@ -60,7 +60,7 @@ impl Console {
 /// Answers `GET /api/subjects`; with null if the console has no registry.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Params>,
+    Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Option<Rows<String>>>, Problem> {
     let Some(registry) = &console.options.registry else { return Ok(Json(None)) };
@@ -74,7 +74,7 @@ pub(super) async fn list(
 /// Answers `GET /api/subject`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Params>,
+    Params(wanted): Params<Selection>,
 ) -> Result<Json<Version>, Problem> {
     let registry =
         console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;

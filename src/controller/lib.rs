@@ -34,7 +34,7 @@ mod joining;
 mod journal;
 mod leadership;
 mod membership;
-pub mod network;
+mod network;
 mod options;
 #[cfg(debug_assertions)]
 mod reading;

@@ -37,7 +37,7 @@ use super::wire;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
 /// A pending response, or the reason why there is none.
-pub type Asking<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
+pub(crate) type Asking<'a, R> = Pin<Box<dyn Future<Output = Result<R, String>> + Send + 'a>>;
 
 /// Sends requests to other controllers. A call is dropped if its response is no longer needed.
 pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {

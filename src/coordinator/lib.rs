@@ -17,10 +17,10 @@
 pub mod groups;
 pub mod machine;
 pub mod records;
-pub mod shard;
+mod shard;
 pub mod share;
-pub mod step;
-pub mod timers;
+mod step;
+mod timers;
 pub mod transactions;
 
 pub use machine::{Coordinator, Producer, ReplyToken, StepOf, Token, TransactionEnd, Transactional, WriteId};

@@ -22,17 +22,17 @@
 pub mod append;
 pub mod as_of;
 pub mod checkpoint;
-pub mod compact;
-pub mod config;
-pub mod cut;
+mod compact;
+mod config;
+mod cut;
 pub mod dir;
-pub mod error;
+mod error;
 pub mod fs;
 mod index_file;
 pub mod leader_epoch;
 // The module is named after the type in it.
 #[allow(clippy::module_inception)]
-pub mod log;
+mod log;
 pub mod meta_properties;
 pub mod offset_index;
 mod order;
@@ -42,18 +42,18 @@ mod producer_recovery;
 pub mod producer_snapshot;
 pub mod producer_state;
 pub mod read;
-pub mod read_only;
-pub mod recovery;
+mod read_only;
+mod recovery;
 mod reserve;
 pub mod retention;
 pub mod roll;
 mod segment;
-pub mod shared;
-pub mod tier;
+mod shared;
+mod tier;
 pub mod time_index;
 pub mod transaction_index;
-pub mod truncate;
-pub mod verification;
+mod truncate;
+mod verification;
 
 pub use append::{Admission, AppendInfo, Origin};
 pub use compact::{Cleaned, Compaction, CompactionReport, Rewrite};

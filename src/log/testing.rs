@@ -1,4 +1,5 @@
 //! What a consumer of committed records does with the response to a fetch. For tests.
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 

@@ -20,10 +20,10 @@
 pub mod acl;
 pub mod api;
 pub mod embedded;
-pub mod error;
+mod error;
 pub mod fields;
-pub mod frame;
-pub mod headers;
+mod frame;
+mod headers;
 pub mod message;
 pub mod messages;
 pub mod primitives;

@@ -21,11 +21,11 @@ pub mod batch;
 pub mod builder;
 pub mod compression;
 pub mod control;
-pub mod error;
+mod error;
 mod filter;
 pub mod records;
 mod snappy;
-pub mod varint;
+mod varint;
 
 #[cfg(test)]
 mod tests;

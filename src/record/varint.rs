@@ -3,13 +3,13 @@
 //! Reading is limited by the slice and by these lengths. The result is `None` if a number is incomplete or too large.
 
 /// The maximum size of a 32-bit number in bytes.
-pub const MAX_VARINT: usize = 5;
+pub(crate) const MAX_VARINT: usize = 5;
 /// The maximum size of a 64-bit number in bytes.
-pub const MAX_VARLONG: usize = 10;
+pub(crate) const MAX_VARLONG: usize = 10;
 
 /// Reads a 32-bit number at `*at` and moves `*at` after it.
 #[inline]
-pub fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
+pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
     // Most numbers in records take one byte.
     let first = *bytes.get(*at)?;
     if first < 0x80 {
@@ -22,7 +22,7 @@ pub fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
 
 /// Reads a 64-bit number at `*at` and moves `*at` after it.
 #[inline]
-pub fn read_varlong(bytes: &[u8], at: &mut usize) -> Option<i64> {
+pub(crate) fn read_varlong(bytes: &[u8], at: &mut usize) -> Option<i64> {
     let first = *bytes.get(*at)?;
     if first < 0x80 {
         *at += 1;
@@ -58,7 +58,7 @@ fn read_unsigned(bytes: &[u8], at: &mut usize, most: usize) -> Option<u64> {
 ///
 /// `out` must have at least [`MAX_VARINT`] bytes.
 #[inline]
-pub fn write_varint(out: &mut [u8], value: i32) -> usize {
+pub(crate) fn write_varint(out: &mut [u8], value: i32) -> usize {
     write_unsigned(out, u64::from(((value << 1) ^ (value >> 31)) as u32))
 }
 
@@ -66,7 +66,7 @@ pub fn write_varint(out: &mut [u8], value: i32) -> usize {
 ///
 /// `out` must have at least [`MAX_VARLONG`] bytes.
 #[inline]
-pub fn write_varlong(out: &mut [u8], value: i64) -> usize {
+pub(crate) fn write_varlong(out: &mut [u8], value: i64) -> usize {
     write_unsigned(out, ((value << 1) ^ (value >> 63)) as u64)
 }
 
@@ -84,13 +84,13 @@ fn write_unsigned(out: &mut [u8], mut raw: u64) -> usize {
 
 /// Returns the size of a 32-bit number in bytes.
 #[inline]
-pub fn varint_len(value: i32) -> usize {
+pub(crate) fn varint_len(value: i32) -> usize {
     unsigned_len(u64::from(((value << 1) ^ (value >> 31)) as u32))
 }
 
 /// Returns the size of a 64-bit number in bytes.
 #[inline]
-pub fn varlong_len(value: i64) -> usize {
+pub(crate) fn varlong_len(value: i64) -> usize {
     unsigned_len(((value << 1) ^ (value >> 63)) as u64)
 }
 

@@ -31,7 +31,7 @@ pub struct Image {
 
 /// A version of a subject.
 #[derive(Debug, Clone)]
-pub struct Version {
+pub(crate) struct Version {
     /// The id of its schema.
     pub id: i32,
     /// Its schema.

@@ -6,7 +6,7 @@ use super::problem::Problem;
 
 /// Which schemas must read records of which others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Level {
+pub(crate) struct Level {
     /// Whether a new schema must read old records.
     pub backward: bool,
     /// Whether old schemas must read new records.
@@ -32,13 +32,13 @@ impl Level {
     }
 
     /// Returns the level with this name.
-    pub fn named(name: &str) -> Option<Level> {
+    pub(crate) fn named(name: &str) -> Option<Level> {
         LEVELS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, level)| *level)
     }
 }
 
 /// The level without any settings.
-pub const DEFAULT_LEVEL: &str = "BACKWARD";
+pub(crate) const DEFAULT_LEVEL: &str = "BACKWARD";
 
 /// The settings that a request may change beside the level. The registry uses the first four.
 const SETTINGS: [&str; 9] = [

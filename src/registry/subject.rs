@@ -3,9 +3,9 @@
 use std::fmt;
 
 /// The context of subjects without one.
-pub const DEFAULT_CONTEXT: &str = ".";
+pub(crate) const DEFAULT_CONTEXT: &str = ".";
 /// The context whose config and mode apply to all others.
-pub const GLOBAL_CONTEXT: &str = ".__GLOBAL";
+pub(crate) const GLOBAL_CONTEXT: &str = ".__GLOBAL";
 
 /// A subject in its context. Without a name it means the whole context.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -32,7 +32,7 @@ const EC: &str = "1.2.840.10045.2.1";
 ///
 /// # Errors
 /// What is wrong, as the end of a sentence.
-pub fn certified(
+pub(crate) fn certified(
     keys: &[PrivateKeyDer<'static>],
     certificates: &[CertificateDer<'static>],
     provider: &CryptoProvider,
@@ -156,7 +156,7 @@ fn rsa(key: &[u8]) -> Option<String> {
 }
 
 /// Returns the number of bits of an unsigned integer.
-pub fn bits(integer: &[u8]) -> usize {
+pub(crate) fn bits(integer: &[u8]) -> usize {
     let digits = &integer[integer.iter().take_while(|byte| **byte == 0).count()..];
     digits.len() * 8 - digits.first().map_or(0, |first| first.leading_zeros() as usize)
 }

@@ -34,8 +34,8 @@ pub mod encrypted_key;
 mod ending;
 pub mod files;
 pub mod http;
-pub mod identity;
-pub mod issuer;
+mod identity;
+mod issuer;
 pub mod jaas;
 pub mod jks;
 pub mod jwt;
@@ -48,10 +48,10 @@ mod renewed;
 pub mod rewritten;
 pub mod sasl;
 pub mod session;
-pub mod store;
+mod store;
 pub mod tls;
 pub mod token;
-pub mod trust;
+mod trust;
 
 use std::fmt;
 

@@ -45,8 +45,7 @@ pub fn explain_client(error: &io::Error) -> String {
         }
         Some(Error::InvalidCertificate(problem)) => match problem {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the client's certificate was signed by a CA that ssl.truststore.location does not trust"
-                    .to_owned()
+                "the client's certificate was signed by a CA that ssl.truststore.location does not trust".to_owned()
             }
             problem => format!("the client's certificate {}", fault(problem)),
         },

@@ -55,7 +55,7 @@ impl Source {
 ///
 /// # Errors
 /// A sentence with the config key.
-pub fn trusted(source: &Source, password: Option<&Secret>) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+pub(crate) fn trusted(source: &Source, password: Option<&Secret>) -> Result<Vec<CertificateDer<'static>>, SetupError> {
     // A file that people made for both purposes also has a key, which does not matter here.
     let Content { certificates, .. } = read(source, (password, None), Purpose::Trust)?;
     if certificates.is_empty() {
@@ -68,7 +68,7 @@ pub fn trusted(source: &Source, password: Option<&Secret>) -> Result<Vec<Certifi
 ///
 /// # Errors
 /// A sentence with the config key.
-pub fn identity(
+pub(crate) fn identity(
     store: &Source,
     apart: Option<&Source>,
     passwords: (Option<&Secret>, Option<&Secret>),

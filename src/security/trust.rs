@@ -35,11 +35,11 @@ const CURVES: [&str; 2] = ["1.2.840.10045.3.1.7", "1.3.132.0.34"];
 /// Why the signature of a certificate cannot be verified: the end of a sentence about a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Weak(String);
+pub(crate) struct Weak(String);
 
 /// Decides about the certificates of brokers.
 #[derive(Debug)]
-pub struct Trust {
+pub(crate) struct Trust {
     provider: Arc<CryptoProvider>,
     /// `None`: any certificate is accepted.
     authorities: Option<(Arc<WebPkiServerVerifier>, Arc<RootCertStore>)>,
@@ -52,7 +52,7 @@ impl Trust {
     ///
     /// # Errors
     /// A sentence if none of the certificates can be read.
-    pub fn new(
+    pub(crate) fn new(
         provider: Arc<CryptoProvider>,
         trusted: Option<Vec<CertificateDer<'static>>>,
         checks_name: bool,
@@ -232,7 +232,7 @@ fn current<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509Certifi
 
 /// Decides about the certificates of clients: as rustls does, except that a certificate may be trusted itself.
 #[derive(Debug)]
-pub struct ClientTrust {
+pub(crate) struct ClientTrust {
     provider: Arc<CryptoProvider>,
     authorities: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
@@ -244,7 +244,7 @@ impl ClientTrust {
     ///
     /// # Errors
     /// A sentence if none of the certificates can be read.
-    pub fn new(
+    pub(crate) fn new(
         provider: Arc<CryptoProvider>,
         trusted: Vec<CertificateDer<'static>>,
         is_required: bool,

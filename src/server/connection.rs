@@ -31,7 +31,7 @@ use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
 
 use super::frame::{FrameError, FrameReader};
-use super::gate::Slot;
+use super::gate::Admission;
 
 /// How many requests of one connection may be in progress.
 const PIPELINED: usize = 64;
@@ -108,7 +108,7 @@ pub(super) struct Session {
     pub(super) shutdown: Shutdown,
     pub(super) max_idle: Option<Duration>,
     pub(super) reader: FrameReader,
-    pub(super) place: Slot,
+    pub(super) place: Admission,
 }
 
 /// The reason why a connection ended, unless the client just closed it.
@@ -327,7 +327,7 @@ struct Line<'a> {
     clock: &'a SharedClock,
     shutdown: &'a Shutdown,
     max_idle: Option<Duration>,
-    place: &'a Slot,
+    place: &'a Admission,
 }
 
 impl<'a> Line<'a> {

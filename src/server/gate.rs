@@ -46,7 +46,7 @@ struct Member {
 
 /// A connection's slot, which is released when this is dropped.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct Admission {
     id: u64,
     member: Arc<Member>,
     gate: Gate,
@@ -60,7 +60,7 @@ impl Gate {
 
     /// Returns a slot for a connection from `address`, which may have at most `most`. Otherwise returns its number of
     /// connections.
-    pub(super) fn enter(&self, address: IpAddr, most: usize, now: Duration) -> Result<Slot, usize> {
+    pub(super) fn enter(&self, address: IpAddr, most: usize, now: Duration) -> Result<Admission, usize> {
         let mut here = self.inner.here.lock();
         let count = here.by_address.get(&address).copied().unwrap_or(0);
         if count >= most {
@@ -71,7 +71,7 @@ impl Gate {
         let id = here.next;
         here.next += 1;
         here.members.insert(id, member.clone());
-        Ok(Slot { id, member, gate: self.clone() })
+        Ok(Admission { id, member, gate: self.clone() })
     }
 
     /// Closes the connections that were idle longest until at most `most` are left.
@@ -92,7 +92,7 @@ impl Gate {
     }
 }
 
-impl Slot {
+impl Admission {
     /// Records activity on the connection.
     pub(super) fn touch(&self, now: Duration) {
         self.member.active_at.store(nanos(now), Ordering::Relaxed);
@@ -104,7 +104,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for Admission {
     fn drop(&mut self) {
         let mut here = self.gate.inner.here.lock();
         here.members.remove(&self.id);
@@ -151,12 +151,12 @@ mod tests {
     #[test]
     fn the_longest_silent_leave_first() {
         let gate = Gate::default();
-        let places: Vec<Slot> = (0..4).map(|_| gate.enter(HOME, 9, NOW).unwrap()).collect();
+        let places: Vec<Admission> = (0..4).map(|_| gate.enter(HOME, 9, NOW).unwrap()).collect();
         for (place, seconds) in places.iter().zip([40, 10, 30, 20]) {
             place.touch(Duration::from_secs(seconds));
         }
         gate.shrink(4);
-        let closed = |places: &[Slot]| -> Vec<bool> {
+        let closed = |places: &[Admission]| -> Vec<bool> {
             places.iter().map(|place| place.must_close().now_or_never().is_some()).collect()
         };
         assert_eq!(closed(&places), [false; 4]);

@@ -29,7 +29,7 @@ use tracing::{info, warn};
 
 use connection::Session;
 use frame::{FrameReader, Intake};
-use gate::{Gate, Slot};
+use gate::{Admission, Gate};
 
 /// How many bytes of request buffers are kept for reuse.
 const KEPT_BUFFERS: usize = 16 << 20;
@@ -212,7 +212,7 @@ impl Server {
 }
 
 /// Keeps a connection open without service, and then closes it.
-async fn hold(stream: BoxStream, place: Slot, clock: SharedClock, shutdown: Shutdown, time: Duration) {
+async fn hold(stream: BoxStream, place: Admission, clock: SharedClock, shutdown: Shutdown, time: Duration) {
     tokio::select! {
         () = clock.sleep(time) => {}
         () = place.must_close() => {}

@@ -24,7 +24,7 @@ use std::time::Duration;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_coordinator::share::partition::acknowledge::{Acknowledgement, Decision};
-use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, AcquireLimit};
+use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired, LogBatch};
 use strandline_coordinator::share::partition::{
     DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
 };

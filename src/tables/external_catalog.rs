@@ -246,10 +246,10 @@ impl Tables {
     /// Returns the other catalog with the current options, which change when a token expires.
     fn external(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
         let (values, mut external) = (self.node.values(), self.external.lock());
-        if let Some(known) = &*outside
+        if let Some(known) = &*external
             && known.options != options(&values)?
         {
-            *outside = ExternalCatalog::of(&values, &known.connector)?.map(Arc::new);
+            *external = ExternalCatalog::of(&values, &known.connector)?.map(Arc::new);
         }
         Ok(external.clone())
     }

@@ -14,7 +14,7 @@
 //! offset to the segment's end. With them, a replica without records can continue after the segment.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_common::ids::{Offset, Timestamp};
 use strandline_log::leader_epoch::{EpochEntry, LeaderEpochs};
 use strandline_log::offset_index::{self, OffsetIndex};
 use strandline_log::time_index::{self, TimeIndex};

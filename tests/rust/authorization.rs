@@ -191,7 +191,7 @@ async fn check<R: Request>(server: &Server, request: R, version: i16, denied: Er
     let user = format!("user-of-{}-{version}-{}", R::KEY, rights.concat().replace(' ', "-"));
     let client = server.client(&user);
     assert_eq!(client.codes(&request, version).await, BTreeSet::from([denied]), "{} {version}", R::KEY);
-    for right in permissions {
+    for right in rights {
         server.allow(&user, right).await;
     }
     let codes = client.codes(&request, version).await;

@@ -38,8 +38,11 @@ pub(super) async fn handle(
         for index in indexes {
             // A partition that this broker lacks is skipped, as in Apache Kafka.
             if let Ok(found) = partitions.find(&name, index).await {
-                let remote_size = match partitions.remote_segments.as_ref().zip(deadline).filter(|_| found.is_leader()) {
-                    Some((remote_segments, deadline)) => remote_segments.remote_size(&found, deadline).await.unwrap_or(-1),
+                let remote_size = match partitions.remote_segments.as_ref().zip(deadline).filter(|_| found.is_leader())
+                {
+                    Some((remote_segments, deadline)) => {
+                        remote_segments.remote_size(&found, deadline).await.unwrap_or(-1)
+                    }
                     None => 0,
                 };
                 results.push(DescribeLogDirsPartition {

@@ -157,7 +157,9 @@ async fn look_up(
         EARLIEST_LOCAL => Ok(at(partition.local_log_start_offset())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
-            let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else { return Ok(none) };
+            let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else {
+                return Ok(none);
+            };
             let copied = remote_segments.copied_to(&partition, deadline).await?;
             Ok(match (requested.timestamp, copied) {
                 (LATEST_TIERED, Some((end, leader_epoch))) => {

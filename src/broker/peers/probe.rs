@@ -29,7 +29,8 @@ pub(crate) async fn is_gone(connector: &Connector, host: &str, port: u16) -> boo
                 request_timeout: PATIENCE,
                 max_idle: None,
             };
-            let Err(ClientError::Disconnected { kind, .. }) = Connection::dial(connector, host, port, options).await else {
+            let Err(ClientError::Disconnected { kind, .. }) = Connection::dial(connector, host, port, options).await
+            else {
                 return false;
             };
             match kind {

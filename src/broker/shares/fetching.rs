@@ -37,12 +37,12 @@ pub(crate) struct Delivery {
 }
 
 /// A place in the queues of several partitions. It is given up when this value is dropped.
-struct Waiter {
+struct QueuedFetch {
     waiter: Arc<Waiter>,
     queues: Vec<Arc<LedShare>>,
 }
 
-impl Drop for Waiter {
+impl Drop for QueuedFetch {
     fn drop(&mut self) {
         self.queues.iter().for_each(|led| led.leave(&self.waiter));
     }
@@ -67,7 +67,7 @@ impl SharePartitions {
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
-        let mut place = Waiter { waiter: Waiter::new(), queues: Vec::new() };
+        let mut place = QueuedFetch { waiter: Waiter::new(), queues: Vec::new() };
         let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
             let (deliveries, led) = self.look(fetch, if is_late { 0 } else { fetch.min_bytes }).await;

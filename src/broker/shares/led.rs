@@ -20,7 +20,7 @@ use strandline_config::{Values, share};
 use strandline_coordinator::ReplyToken;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::Acknowledgement;
-use strandline_coordinator::share::partition::acquire::{Acquired, LogBatch, AcquireLimit};
+use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired, LogBatch};
 use strandline_coordinator::share::partition::{
     DeadLetters, MemberId, SharePartition, ShareRules, ShareStep, StateChange,
 };
@@ -34,7 +34,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::SharePartitions;
 use crate::coordinators::LoadedState;
-use crate::tiered::{RemoteSegments, RemoteFetch, RemoteRecords};
+use crate::tiered::{RemoteFetch, RemoteRecords, RemoteSegments};
 
 /// How often a change is sent to the share coordinator before its members get an error.
 const ATTEMPTS: usize = 8;

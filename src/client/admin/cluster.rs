@@ -71,7 +71,8 @@ impl Admin {
     /// The errors of the request.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false)).await?;
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
         let mut brokers: Vec<_> = view.brokers.values().cloned().collect();
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })

@@ -13,7 +13,7 @@ use strandline_protocol::{ErrorCode, Request};
 
 use super::{Admin, Each, outcome, unanswered};
 use crate::consumer::share_of;
-use crate::network::{Purpose, MetadataScope};
+use crate::network::{MetadataScope, Purpose};
 use crate::offsets::{self, CommittedOffset, Committer, group_error};
 use crate::{ClientError, Result};
 
@@ -74,7 +74,8 @@ impl Admin {
     /// The errors of any broker, because an incomplete list would look complete.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false)).await?;
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
         let mut groups = Vec::new();
         for node in view.brokers.keys() {
             let response = offsets::retrying(&self.network, self.timeout, || async {

@@ -141,7 +141,8 @@ impl Admin {
     /// # Errors
     /// The errors of the request.
     pub async fn list_topics(&self, internal: bool) -> Result<Vec<Arc<TopicView>>> {
-        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::All, false)).await?;
+        let view =
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::All, false)).await?;
         let mut topics: Vec<_> = view.topics.values().filter(|topic| internal || !topic.internal).cloned().collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
@@ -153,9 +154,10 @@ impl Admin {
     /// The errors of the request; the result has the error of each topic.
     pub async fn describe_topics(&self, names: &[String]) -> Result<Each<String, Arc<TopicView>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
-        let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&topics), false))
-                .await?;
+        let view = offsets::retrying(&self.network, self.timeout, || {
+            self.network.refresh(MetadataScope::Topics(&topics), false)
+        })
+        .await?;
         let each = names.iter().map(|name| {
             let error = view.errors.get(name.as_str()).copied();
             let result = match (view.topics.get(name.as_str()), error) {

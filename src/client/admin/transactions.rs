@@ -86,7 +86,8 @@ impl Admin {
         producers: &[ProducerId],
     ) -> Result<Vec<TransactionListing>> {
         let view =
-            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false)).await?;
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
         let request = ListTransactionsRequest {
             state_filters: states.iter().map(|state| state.as_str().into()).collect(),
             producer_id_filters: producers.to_vec(),

@@ -23,7 +23,7 @@ use super::session::{Ask, FetchSession, Marks, Step};
 use super::subscription::Assignment;
 use crate::config::ConsumerConfig;
 use crate::metadata::BrokerView;
-use crate::network::{Network, Purpose, MetadataScope};
+use crate::network::{MetadataScope, Network, Purpose};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.

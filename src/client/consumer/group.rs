@@ -25,7 +25,7 @@ use super::member::plan::{Assigned, Plan};
 use super::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
 use crate::config::ConsumerConfig;
 use crate::metadata::ClusterView;
-use crate::network::{Network, Purpose, MetadataScope};
+use crate::network::{MetadataScope, Network, Purpose};
 use crate::offsets::{self, CommittedOffset, Committer};
 use crate::{ClientError, Result};
 

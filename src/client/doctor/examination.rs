@@ -27,7 +27,7 @@ use crate::admin::record_counts::OffsetRange;
 use crate::admin::transactions::HangingTransaction;
 use crate::config::NetworkConfig;
 use crate::metadata::ClusterView;
-use crate::network::{Network, MetadataScope};
+use crate::network::{MetadataScope, Network};
 use crate::offsets::{EARLIEST, LATEST, list_offsets_each};
 use crate::{ClientError, Connector, Result};
 
@@ -224,12 +224,12 @@ impl<'a> Examination<'a> {
         let mut topics: Vec<TopicFacts> = names
             .into_iter()
             .map(|name| {
-                let (code, permissions) =
+                let (code, rights) =
                     details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
                 let found = view.topics.get(name.as_str()).cloned().ok_or(code);
                 let known = || similar(&name, view.topics.keys().map(|known| &**known));
                 let similar = if found.is_err() { known() } else { None };
-                TopicFacts { name, is_in_question, found, similar, permissions, min_isr: None, offsets: BTreeMap::new() }
+                TopicFacts { name, is_in_question, found, similar, rights, min_isr: None, offsets: BTreeMap::new() }
             })
             .collect();
         self.add_min_isr(&mut topics).await;
@@ -256,7 +256,7 @@ impl<'a> Examination<'a> {
             // A user who sees a topic may describe it. Otherwise the broker did not compute the operations.
             let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
             let rights = is_known.then(|| Rights { read: may(Operation::Read), write: may(Operation::Write) });
-            Some((topic.name?.to_string(), (topic.error_code, permissions)))
+            Some((topic.name?.to_string(), (topic.error_code, rights)))
         });
         Ok(details.collect())
     }

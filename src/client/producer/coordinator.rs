@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::transaction::{Call, Request, Response, Ticket, Transaction};
 use crate::config::ProducerConfig;
-use crate::network::{Network, Purpose, MetadataScope};
+use crate::network::{MetadataScope, Network, Purpose};
 use crate::{ClientError, Result};
 
 /// The key type of transactional ids in FindCoordinator requests.

@@ -44,7 +44,7 @@ use tokio::task::JoinHandle;
 
 use super::config::{NetworkConfig, ProducerConfig};
 use super::metadata::TopicView;
-use super::network::{Network, MetadataScope};
+use super::network::{MetadataScope, Network};
 use super::offsets::{CommittedOffset, Committer};
 use super::{ClientError, Connector, Result};
 use accumulator::{Accumulator, Refused};
@@ -193,7 +193,8 @@ impl Producer {
         match record.partition {
             Some(partition) if usize::try_from(partition).is_ok_and(|at| at >= known) => {
                 // Partitions may have been added since.
-                let view = self.network.refresh(MetadataScope::Topics(std::slice::from_ref(&topic.name)), false).await?;
+                let view =
+                    self.network.refresh(MetadataScope::Topics(std::slice::from_ref(&topic.name)), false).await?;
                 let known = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
                 self.accumulator.set_partitions(&topic.name, known.max(1));
                 if partition as usize >= known {

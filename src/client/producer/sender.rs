@@ -23,7 +23,7 @@ use super::partitions::Sent;
 use super::transaction::Response;
 use crate::config::ProducerConfig;
 use crate::metadata::{BrokerView, ClusterView};
-use crate::network::{Network, MetadataScope};
+use crate::network::{MetadataScope, Network};
 use crate::{ClientError, Result};
 use brokers::Brokers;
 

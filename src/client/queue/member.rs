@@ -10,7 +10,7 @@ use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
 use super::{Inner, PartitionId, reader, start};
-use crate::network::{Purpose, MetadataScope};
+use crate::network::{MetadataScope, Purpose};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.

@@ -43,7 +43,7 @@ enum Format {
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Params {
+pub(crate) struct Selection {
     #[serde(default)]
     format: Format,
     /// Write keys and values with a schema as JSON.
@@ -68,7 +68,7 @@ pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
     Params(mut search): Params<Search>,
-    Params(Params { format, decoded: is_decoded }): Params<Params>,
+    Params(Selection { format, decoded: is_decoded }): Params<Selection>,
 ) -> Result<Response, Problem> {
     let topic = topics::find(&console, &name).await?;
     search.next = None;

@@ -21,7 +21,7 @@ const WHOLE: Cut = Cut { bytes: 1 << 20, headers: 1_000, is_readable: false };
 const DECOMPRESSED: usize = 256 << 20;
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Params {
+pub(crate) struct Selection {
     partition: i32,
     offset: Offset,
     /// Return the bytes of this part instead.
@@ -39,7 +39,7 @@ enum Part {
 pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
-    Params(Params { partition, offset, part }): Params<Params>,
+    Params(Selection { partition, offset, part }): Params<Selection>,
 ) -> Result<Response, Problem> {
     let missing = || Problem::missing(format!("{name}-{partition} has no record at offset {offset}"));
     let topic = topics::find(&console, &name).await?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::acknowledge::{Acknowledgement, Decision, is_well_formed};
-use super::acquire::{Acquired, LogBatch, AcquireLimit};
+use super::acquire::{AcquireLimit, Acquired, LogBatch};
 use super::*;
 use crate::share::states::{Progress, States};
 

@@ -1,0 +1,175 @@
+//! ACLs: the calls of the admin client, and the named tuple `Acl` of `types.py`.
+
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+
+use strandline::protocol::acl::{Acl, AclFilter, NameFilter};
+
+use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
+use crate::clients::described::{done, list};
+use crate::runtime::call::{Call, faces, nothing};
+use crate::runtime::types;
+
+faces! {
+    AdminState
+    waits {
+        /// Create ACLs. An entry that exists already is not an error.
+        ///
+        /// Parameters
+        /// ----------
+        /// acls : list of Acl
+        ///
+        /// Raises
+        /// ------
+        /// SecurityDisabledError
+        ///     If the cluster has no authorizer.
+        fn create_acls(&self, py, acls: Vec<AclArgument>) -> Call {
+            let acls: Vec<_> = acls.into_iter().map(|given| given.0).collect();
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { done(admin.create_acls(&acls).await) }, nothing))
+        }
+
+        /// List ACLs.
+        ///
+        /// Parameters
+        /// ----------
+        /// principal, operation, resource_type, resource_name, pattern_type, host, permission : str, optional
+        ///     The fields of `Acl`; by default any. With the pattern type `MATCH`, the entries are those that apply to the
+        ///     resource of that name, including prefixes and `*`.
+        ///
+        /// Returns
+        /// -------
+        /// list of Acl
+        ///
+        /// Raises
+        /// ------
+        /// SecurityDisabledError
+        ///     If the cluster has no authorizer.
+        #[pyo3(signature = (
+            *, principal=None, operation=None, resource_type=None, resource_name=None, pattern_type=None, host=None,
+            permission=None
+        ))]
+        fn describe_acls(
+            &self,
+            py,
+            principal: Option<String>,
+            operation: Option<String>,
+            resource_type: Option<String>,
+            resource_name: Option<String>,
+            pattern_type: Option<String>,
+            host: Option<String>,
+            permission: Option<String>,
+        ) -> Call {
+            let texts = [principal, operation, resource_type, resource_name, pattern_type, host, permission];
+            let filter = filter(texts)?;
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { admin.describe_acls(&filter).await }, |py, found| {
+                list(py, &found, |entry| acl(py, entry))
+            }))
+        }
+
+        /// Delete ACLs and return them.
+        ///
+        /// Parameters
+        /// ----------
+        /// principal, operation, resource_type, resource_name, pattern_type, host, permission : str, optional
+        ///     As in `describe_acls`; at least one of them.
+        ///
+        /// Returns
+        /// -------
+        /// list of Acl
+        ///
+        /// Raises
+        /// ------
+        /// SecurityDisabledError
+        ///     If the cluster has no authorizer.
+        #[pyo3(signature = (
+            *, principal=None, operation=None, resource_type=None, resource_name=None, pattern_type=None, host=None,
+            permission=None
+        ))]
+        fn delete_acls(
+            &self,
+            py,
+            principal: Option<String>,
+            operation: Option<String>,
+            resource_type: Option<String>,
+            resource_name: Option<String>,
+            pattern_type: Option<String>,
+            host: Option<String>,
+            permission: Option<String>,
+        ) -> Call {
+            let texts = [principal, operation, resource_type, resource_name, pattern_type, host, permission];
+            let filter = filter(texts)?;
+            if filter == Default::default() {
+                return Err(PyTypeError::new_err("name what to delete: at least one field of the entries"));
+            }
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { admin.delete_acls(&filter).await }, |py, found| {
+                list(py, &found, |entry| acl(py, entry))
+            }))
+        }
+    }
+    plain {}
+    Admin {}
+    AsyncAdmin {}
+}
+
+/// Converts an entry.
+pub(crate) fn acl<'py>(py: Python<'py>, acl: &Acl) -> PyResult<Bound<'py, PyAny>> {
+    let principal = acl.principal.to_string();
+    let resource = (acl.kind.name(), &acl.name, acl.pattern.name());
+    let fields =
+        (principal, acl.operation.name(), resource.0, resource.1, resource.2, &acl.host, acl.permission.name());
+    types::tuple(py, "Acl", fields)
+}
+
+/// Converts text; the error is a ValueError.
+pub(crate) fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> PyResult<T> {
+    text.parse().map_err(|error: T::Err| PyValueError::new_err(error.to_string()))
+}
+
+/// An entry in an argument.
+pub(crate) struct AclArgument(pub(crate) Acl);
+
+impl<'py> FromPyObject<'_, 'py> for AclArgument {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<AclArgument> {
+        let (principal, operation, kind, name, pattern, host, permission): (
+            String,
+            String,
+            String,
+            String,
+            String,
+            String,
+            String,
+        ) = object.extract()?;
+        Ok(AclArgument(Acl {
+            kind: parse(&kind)?,
+            name,
+            pattern: parse(&pattern)?,
+            principal: parse(&principal)?,
+            host,
+            operation: parse(&operation)?,
+            permission: parse(&permission)?,
+        }))
+    }
+}
+
+/// Returns the filter with these fields of an entry, in the order of `Acl`.
+pub(crate) fn filter(texts: [Option<String>; 7]) -> PyResult<AclFilter> {
+    let [principal, operation, kind, name, pattern, host, permission] = texts;
+    Ok(AclFilter {
+        kind: kind.as_deref().map(parse).transpose()?,
+        name,
+        pattern: match pattern.as_deref() {
+            None => NameFilter::Any,
+            Some(text) if text.eq_ignore_ascii_case("match") => NameFilter::Match,
+            Some(text) => NameFilter::Only(parse(text)?),
+        },
+        principal,
+        host,
+        operation: operation.as_deref().map(parse).transpose()?,
+        permission: permission.as_deref().map(parse).transpose()?,
+    })
+}

@@ -1,0 +1,114 @@
+//! The calls of the admin client about offsets and the records between them.
+
+use std::collections::HashMap;
+
+use pyo3::prelude::*;
+
+use strandline::client::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline::common::ids::{Offset, Timestamp, TopicPartition};
+
+use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
+use crate::clients::consumer::{found_offset, found_time, wanted_times};
+use crate::clients::described::all;
+use crate::clients::topic::PATIENCE;
+use crate::runtime::call::{Call, faces};
+use crate::runtime::types;
+use crate::runtime::types::Named;
+
+impl AdminState {
+    fn listed(
+        &self,
+        wanted: HashMap<TopicPartition, Timestamp>,
+        value: impl Fn(Python<'_>, &ListedOffset) -> PyResult<Py<PyAny>> + Send + 'static,
+    ) -> PyResult<Call> {
+        let admin = self.source()?.asker()?;
+        Ok(Call::new(async move { admin.list_offsets(&wanted).await }, move |py, found| {
+            let result = types::by_partition(py, &found, |listed| Ok(value(py, listed)?.into_bound(py)))?;
+            Ok(result.into_any().unbind())
+        }))
+    }
+}
+
+faces! {
+    AdminState
+    waits {
+        /// Return the offset of the first available record, by partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        fn earliest_offsets(&self, py, partitions: Vec<Named>) -> Call {
+            self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
+        }
+
+        /// Return the offset after the last record, by partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// partitions : list of TopicPartition
+        fn latest_offsets(&self, py, partitions: Vec<Named>) -> Call {
+            self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
+        }
+
+        /// Count the records between two offsets, by partition.
+        ///
+        /// Markers of transactions, aborted records and records that compaction removed do not count. In a range of more
+        /// than 100,000 offsets, and if a leader does not answer within two seconds, each offset counts as a record.
+        ///
+        /// Parameters
+        /// ----------
+        /// ranges : dict of TopicPartition to (int, int)
+        ///     The first offset, and the one after the last.
+        fn count_records(&self, py, ranges: HashMap<Named, (Offset, Offset)>) -> Call {
+            let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
+            let admin = self.source()?.asker()?;
+            let counting = async move {
+                let counts = admin.count_records(&ranges, PATIENCE).await;
+                Ok(ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect::<HashMap<_, _>>())
+            };
+            Ok(Call::new(counting, |py, counts| {
+                let result = types::by_partition(py, &counts, |count| Ok(count.into_pyobject(py)?.into_any()))?;
+                Ok(result.into_any().unbind())
+            }))
+        }
+
+        /// Find the first record at or after a time, by partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// timestamps : dict of TopicPartition to int, datetime, date or str
+        ///     Times as in `Producer.send`.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to OffsetAndTimestamp
+        ///     `None` for a partition without such a record.
+        fn offsets_for_times(&self, py, timestamps: HashMap<Named, Bound<'_, PyAny>>) -> Call {
+            self.listed(wanted_times(timestamps)?, found_time)
+        }
+
+        /// Delete the records before an offset, by partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// before : dict of TopicPartition to int
+        ///     The first offset to keep; -1 deletes all records.
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to int
+        ///     The new start offset of each partition.
+        fn delete_records(&self, py, before: HashMap<Named, Offset>) -> Call {
+            let before: Vec<_> = before.into_iter().map(|(named, offset)| (named.0, offset)).collect();
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { all(admin.delete_records(&before).await) }, |py, done| {
+                let done: HashMap<_, _> = done.into_iter().collect();
+                let result = types::by_partition(py, &done, |offset| Ok(offset.into_pyobject(py)?.into_any()))?;
+                Ok(result.into_any().unbind())
+            }))
+        }
+    }
+    plain {}
+    Admin {}
+    AsyncAdmin {}
+}

@@ -1,0 +1,71 @@
+//! The calls of the admin client about queues: their jobs, and their dead letters.
+
+use pyo3::prelude::*;
+
+use strandline::client::consumer::Consumer;
+use strandline::client::producer::Producer;
+use strandline::client::queue::redrive;
+use strandline::config::Scope;
+
+use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
+use crate::runtime::call::{Call, faces};
+use crate::runtime::{errors, types};
+
+faces! {
+    AdminState
+    waits {
+        /// Count the jobs of a queue's share group, by partition.
+        ///
+        /// Parameters
+        /// ----------
+        /// group : str
+        ///
+        /// Returns
+        /// -------
+        /// dict of TopicPartition to JobCounts
+        ///
+        /// Raises
+        /// ------
+        /// GroupIdNotFoundError
+        ///     If there is no such share group.
+        fn count_jobs(&self, py, group: String) -> Call {
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
+                let result = types::by_partition(py, &found, |jobs| {
+                    types::tuple(py, "JobCounts", (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up))
+                })?;
+                Ok(result.into_any().unbind())
+            }))
+        }
+
+        /// Send the dead letters of a group back to the partitions that they came from.
+        ///
+        /// Each letter is sent once: the consumer group `GROUP.redrive` stores how far this has come. The letters stay in
+        /// their topic. All groups that read the original topic get the records again.
+        ///
+        /// Parameters
+        /// ----------
+        /// group : str
+        ///     The group that gave the records up.
+        /// dead_letter : str
+        ///     The topic with the letters.
+        ///
+        /// Returns
+        /// -------
+        /// Redriven
+        fn redrive(&self, py, group: String, dead_letter: String) -> Call {
+            let (source, id) = (self.source()?, redrive::progress_group(&group));
+            let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
+            let values = source.values(py, Scope::Consumer, None, None, &own)?;
+            let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+            let values = source.values(py, Scope::Producer, None, None, &redrive::PRODUCER)?;
+            let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
+            let admin = source.asker()?;
+            let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
+            Ok(Call::new(sending, |py, done| Ok(types::tuple(py, "Redriven", (done.sent, done.skipped))?.unbind())))
+        }
+    }
+    plain {}
+    Admin {}
+    AsyncAdmin {}
+}

@@ -1,0 +1,97 @@
+//! The web page that shows a cluster, served by this process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use strandline::client::admin::Admin;
+use strandline::cluster::LocalControl;
+use strandline::config::Scope;
+use strandline::console::clients::PushedMetrics;
+use strandline::console::control::Control;
+use strandline::console::{Options, serve};
+
+use crate::runtime;
+use crate::runtime::call::{Call, nothing};
+use crate::runtime::{Close, Home, errors};
+use crate::source::time::Time;
+use crate::source::{Open, Source};
+
+/// How long the page waits for a request to the cluster, so that it can say what is wrong.
+const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
+
+/// A web page that shows a cluster; created by `Cluster.console` and `Client.console`.
+///
+/// A notebook shows the page itself. It is served until `close()`, the end of its `with` block, or the end of its
+/// cluster or client.
+#[pyclass(frozen, module = "strandline")]
+pub(crate) struct Console {
+    inner: Home<(Arc<Open>, Arc<Source>)>,
+}
+
+impl Console {
+    /// Serves the page at `listen` (`host:port`).
+    pub(crate) fn open(py: Python<'_>, source: &Arc<Source>, listen: &str, allow_changes: bool) -> PyResult<Console> {
+        let wrong = || errors::invalid(format!("listen is {listen:?}: it must be 'host:port', such as '127.0.0.1:0'"));
+        let (host, port) = listen.rsplit_once(':').ok_or_else(wrong)?;
+        let port: u16 = port.parse().map_err(|_| wrong())?;
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let values = source.values(py, Scope::Admin, None, None, &[TIMEOUT])?;
+        let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;
+        let control = source.brokers().map(|brokers| {
+            let clock = match brokers.time() {
+                Time::System => None,
+                Time::Manual(clock) => Some(clock.clone()),
+            };
+            Arc::new(LocalControl::new(brokers.local().clone(), clock))
+        });
+        let options = Options {
+            can_change: allow_changes,
+            control: control.clone().map(|control| control as Arc<dyn Control>),
+            registry: source.registry().cloned(),
+            pushed: control.map(|control| control as Arc<dyn PushedMetrics>),
+        };
+        let served = runtime::wait(py, async move { serve(admin, options, (&host, port)).await })??;
+        let open = Arc::new(Open { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
+        source.keep(&open)?;
+        Ok(Console { inner: Home::new("console", (open, source.clone())) })
+    }
+}
+
+#[pymethods]
+impl Console {
+    /// The address of the page.
+    #[getter]
+    fn url(&self) -> PyResult<&str> {
+        Ok(&self.inner.get()?.0.url)
+    }
+
+    /// Stop serving the page; a second call does nothing.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        let open = self.inner.get()?.0.clone();
+        Call::raw(open.close(Duration::ZERO), nothing).whole().wait(py).map(drop)
+    }
+
+    fn __enter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    #[pyo3(signature = (*_exception))]
+    fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
+        self.close(py)
+    }
+
+    fn __repr__(&self) -> PyResult<String> {
+        let (open, _) = self.inner.get()?;
+        let state = if open.is_closed() { ", closed" } else { "" };
+        Ok(format!("<Console at {}{state}>", open.url))
+    }
+
+    /// Returns the HTML for notebooks: the page in a frame.
+    fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
+        slf.py().import("strandline._html")?.call_method1("console", (slf,))
+    }
+}

@@ -1,0 +1,111 @@
+//! Converts the results of the admin client to the named tuples of `types.py`.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+
+use strandline::client;
+use strandline::client::admin::Each;
+use strandline::client::admin::cluster::{ClusterDescription, LogDir};
+use strandline::client::admin::configs::ConfigEntry;
+use strandline::client::admin::groups::GroupDescription;
+use strandline::client::admin::transactions::TransactionDescription;
+use strandline::client::metadata::TopicView;
+use strandline::common::ids::NodeId;
+
+use crate::runtime::types;
+
+/// Returns the result of each item, or the first error.
+pub(crate) fn all<K, T>(each: client::Result<Each<K, T>>) -> client::Result<Vec<(K, T)>> {
+    each?.into_iter().map(|(name, result)| Ok((name, result?))).collect()
+}
+
+/// Returns the first error, if there is one.
+pub(crate) fn done<K>(each: client::Result<Each<K, ()>>) -> client::Result<()> {
+    all(each).map(drop)
+}
+
+/// Returns a Python list of the results of `one` for each item.
+pub(crate) fn list<'py, T>(
+    py: Python<'py>,
+    items: &[T],
+    one: impl FnMut(&T) -> PyResult<Bound<'py, PyAny>>,
+) -> PyResult<Py<PyAny>> {
+    Ok(PyList::new(py, items.iter().map(one).collect::<PyResult<Vec<_>>>()?)?.into_any().unbind())
+}
+
+/// Returns a topic's description from the metadata.
+pub(crate) fn description<'py>(py: Python<'py>, topic: &TopicView) -> PyResult<Bound<'py, PyAny>> {
+    let partitions = topic.partitions.iter().enumerate().map(|(index, partition)| {
+        let epoch = types::epoch(partition.leader_epoch);
+        let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
+        types::tuple(py, "PartitionDescription", (index, partition.leader, epoch, replicas, isr, offline))
+    });
+    let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
+    let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
+    types::tuple(py, "TopicDescription", (&*topic.name, id, topic.internal, partitions))
+}
+
+/// Returns a dict from config name to `ConfigEntry`.
+pub(crate) fn configs<'py>(py: Python<'py>, entries: &[ConfigEntry]) -> PyResult<Bound<'py, PyDict>> {
+    let dict = PyDict::new(py);
+    for entry in entries {
+        let ConfigEntry { name, value, read_only, sensitive, documentation, .. } = entry;
+        let source = source_name(entry.source);
+        let fields = (name, value, source, *read_only, *sensitive, documentation);
+        dict.set_item(name, types::tuple(py, "ConfigEntry", fields)?)?;
+    }
+    Ok(dict)
+}
+
+/// Returns Kafka's name for the source of a config value.
+fn source_name(code: i8) -> &'static str {
+    match code {
+        1 => "DYNAMIC_TOPIC_CONFIG",
+        2 => "DYNAMIC_BROKER_CONFIG",
+        3 => "DYNAMIC_DEFAULT_BROKER_CONFIG",
+        4 => "STATIC_BROKER_CONFIG",
+        5 => "DEFAULT_CONFIG",
+        6 => "DYNAMIC_BROKER_LOGGER_CONFIG",
+        7 => "DYNAMIC_CLIENT_METRICS_CONFIG",
+        8 => "DYNAMIC_GROUP_CONFIG",
+        _ => "UNKNOWN",
+    }
+}
+
+/// Returns a group's description.
+pub(crate) fn group<'py>(py: Python<'py>, group: &GroupDescription) -> PyResult<Bound<'py, PyAny>> {
+    let members = group.members.iter().map(|member| {
+        let assignment = types::partitions(py, &member.assignment)?;
+        let fields = (&member.id, &member.instance_id, &member.client_id, &member.host, assignment);
+        types::tuple(py, "GroupMember", fields)
+    });
+    let members = PyList::new(py, members.collect::<PyResult<Vec<_>>>()?)?;
+    types::tuple(py, "GroupDescription", (&group.id, &group.state, &group.protocol_type, &group.protocol, members))
+}
+
+/// Returns a `TransactionDescription`.
+pub(crate) fn transaction<'py>(py: Python<'py>, one: &TransactionDescription) -> PyResult<Bound<'py, PyAny>> {
+    let partitions = types::partitions(py, &one.partitions)?;
+    let timeout = one.timeout.as_secs_f64();
+    let fields = (&one.id, &one.state, one.producer_id, one.producer_epoch, timeout, one.started, partitions);
+    types::tuple(py, "TransactionDescription", fields)
+}
+
+/// Returns a `ClusterDescription`.
+pub(crate) fn cluster(py: Python<'_>, found: &ClusterDescription) -> PyResult<Py<PyAny>> {
+    let brokers = list(py, &found.brokers, |b| types::tuple(py, "Broker", (b.id, &b.host, b.port, &b.rack)))?;
+    Ok(types::tuple(py, "ClusterDescription", (&found.id, found.controller, brokers))?.unbind())
+}
+
+/// Returns a list of `LogDir`.
+pub(crate) fn log_dirs(py: Python<'_>, found: &[(NodeId, Vec<LogDir>)]) -> PyResult<Py<PyAny>> {
+    let dirs: Vec<_> = found.iter().flat_map(|(broker, dirs)| dirs.iter().map(move |dir| (broker, dir))).collect();
+    list(py, &dirs, |(broker, dir)| {
+        let replicas = list(py, &dir.replicas, |replica| {
+            let name = &replica.partition;
+            let fields = (&name.topic, name.partition, replica.size, replica.offset_lag, replica.is_future);
+            types::tuple(py, "ReplicaSize", fields)
+        })?;
+        types::tuple(py, "LogDir", (**broker, &dir.path, dir.total_bytes, dir.usable_bytes, replicas))
+    })
+}

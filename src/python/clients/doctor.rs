@@ -1,0 +1,63 @@
+//! `doctor`: examines a cluster and returns a `Diagnosis` of `types.py`.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+
+use strandline::client::doctor::{Question, examine};
+
+use crate::clients::admin::{Admin, AsyncAdmin};
+use crate::clients::described::list;
+use crate::runtime::call::Call;
+use crate::runtime::coroutine::Coroutine;
+use crate::runtime::types;
+use crate::source::Source;
+
+/// Returns the examination of a cluster, and of this topic and group.
+pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
+    let (connector, admin) = (source.connector()?, source.asker()?);
+    let question = Question { topics: topic.into_iter().collect(), group, reader: None };
+    let examining = async move { examine(&connector, admin.network().config(), &question).await };
+    Ok(Call::raw(examining, |py, report| {
+        let findings = list(py, &report.findings, |finding| {
+            types::tuple(py, "Finding", (finding.severity.name(), finding.code.name(), &finding.text))
+        })?;
+        Ok(types::tuple(py, "Diagnosis", (findings,))?.unbind())
+    }))
+}
+
+#[pymethods]
+impl Admin {
+    /// Find out why a client reads or writes nothing; see `Client.doctor`.
+    ///
+    /// Parameters
+    /// ----------
+    /// topic, group : str, optional
+    ///     As in `Client.doctor`.
+    ///
+    /// Returns
+    /// -------
+    /// Diagnosis
+    #[pyo3(signature = (topic=None, group=None))]
+    fn doctor(&self, py: Python<'_>, topic: Option<String>, group: Option<String>) -> PyResult<Py<PyAny>> {
+        examination(self.0.source()?, topic, group)?.wait(py)
+    }
+}
+
+#[pymethods]
+impl AsyncAdmin {
+    /// Find out why a client reads or writes nothing; see `Client.doctor`.
+    ///
+    /// Parameters
+    /// ----------
+    /// topic, group : str, optional
+    ///     As in `Client.doctor`.
+    ///
+    /// Returns
+    /// -------
+    /// Diagnosis
+    #[pyo3(signature = (topic=None, group=None))]
+    fn doctor(slf: &Bound<'_, Self>, topic: Option<String>, group: Option<String>) -> PyResult<Coroutine> {
+        Ok(examination(slf.get().0.source()?, topic, group)?.later("AsyncAdmin.doctor", slf))
+    }
+}

@@ -1,0 +1,368 @@
+//! The methods that create clients: the same for a cluster in this process and for a client of another cluster.
+
+/// Gives a class the methods that create topics, producers, consumers and admin clients. Its method `source` returns
+/// the connection to the cluster.
+macro_rules! creates_clients {
+    ($class:ident) => {
+        #[pymethods]
+        impl $class {
+            /// Create a topic and return it. When this returns, every reachable broker of this package knows the topic.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            /// partitions : int, default 1
+            /// replication_factor : int, optional
+            ///     By default the broker's `default.replication.factor`.
+            /// config, **configs
+            ///     Kafka's topic keys, as keywords with underscores (`retention_ms=60_000`), or with dots in the dict
+            ///     `config`.
+            ///
+            /// Raises
+            /// ------
+            /// TopicAlreadyExistsError
+            ///     If there is a topic with this name.
+            /// InvalidTopicError
+            ///     If the name is invalid.
+            /// InvalidConfigError
+            ///     If a key is unknown or a value is invalid.
+            #[pyo3(signature = (name, partitions=1, replication_factor=None, config=None, **configs))]
+            fn create_topic(
+                &self,
+                py: Python<'_>,
+                name: &str,
+                partitions: i32,
+                replication_factor: Option<i16>,
+                config: Option<&Bound<'_, PyDict>>,
+                configs: Option<&Bound<'_, PyDict>>,
+            ) -> PyResult<Py<PyAny>> {
+                new_topics::create(
+                    py,
+                    self.source()?,
+                    name,
+                    partitions,
+                    replication_factor,
+                    convert::configs(config, configs)?,
+                )
+            }
+
+            /// Return a topic by its name; sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            fn topic(&self, name: &str) -> PyResult<Topic> {
+                Ok(Topic::new(self.source()?, name))
+            }
+
+            /// Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
+            ///
+            /// Records are compared by their offset, timestamp, key, value and headers. Aborted records do not count. The
+            /// column `name` has the parts in which two records differ, and `here` and `there` show the first of them.
+            ///
+            /// Parameters
+            /// ----------
+            /// other : Cluster or Client
+            /// topics : list of str, optional
+            ///     The topics to compare; by default all but internal ones.
+            /// limit : int, default 10000
+            ///     The largest number of differences to return.
+            /// ignore : list of str, optional
+            ///     What does not count: `"timestamp"`, `"offset"`, `"key"`, `"value"`, a header as in `"header:trace"`, or a
+            ///     field of JSON values as in `"card.number"` or `"value.timestamp"`. Without offsets, the records of each
+            ///     partition are matched in their order, and the offsets of groups are not compared.
+            /// by : {"offset", "key"}, default "offset"
+            ///     With `"key"`, the records of each key are matched in their order, whatever their partitions and offsets.
+            ///     This holds one topic of `other` in memory.
+            ///
+            /// Returns
+            /// -------
+            /// Differences
+            ///     A table for pandas, polars and pyarrow, with a row for each difference; empty if there is none.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> with sl.Cluster() as cluster:
+            /// ...     topic = cluster.create_topic("flights")
+            /// ...     with cluster.fork() as copy:
+            /// ...         with copy.producer() as producer:
+            /// ...             delivery = producer.send("flights", value="EWR-IAH")
+            /// ...         print(copy.diff(cluster))
+            /// what    topic    partition  offset  name  here     there
+            /// record  flights  0          0             EWR-IAH
+            #[pyo3(signature = (other, *, topics=None, limit=10_000, ignore=None, by="offset"))]
+            fn diff<'py>(
+                &self,
+                py: Python<'py>,
+                other: &Bound<'py, PyAny>,
+                topics: Option<Vec<String>>,
+                limit: usize,
+                ignore: Option<Vec<String>>,
+                by: &str,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                diff::diff(py, self.source()?, other, diff::diff_options(topics, limit, ignore, by)?)
+            }
+
+            fn _source(&self) -> PyResult<SourceHandle> {
+                Ok(SourceHandle(self.source()?.clone()))
+            }
+
+            /// Return a group by its id; sends no request yet. The group lists its members and its lag.
+            ///
+            /// Parameters
+            /// ----------
+            /// group_id : str
+            fn group<'py>(&self, py: Python<'py>, group_id: &str) -> PyResult<Bound<'py, PyAny>> {
+                py.import("strandline.group")?.getattr("Group")?.call1((self.admin()?, group_id))
+            }
+
+            /// Create a producer for the cluster.
+            ///
+            /// Parameters
+            /// ----------
+            /// config, **configs
+            ///     Kafka's producer keys, as keywords with underscores (`acks="all"`, `linger_ms=20`), or in the forms of
+            ///     `connect`.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a key is unknown or a value is invalid.
+            #[pyo3(signature = (config=None, **configs))]
+            fn producer(
+                &self,
+                py: Python<'_>,
+                config: Option<Config<'_>>,
+                configs: Option<&Bound<'_, PyDict>>,
+            ) -> PyResult<Producer> {
+                Producer::make(py, self.source()?, config.as_deref(), configs)
+            }
+
+            /// Create a consumer of these topics; see `Consumer`.
+            ///
+            /// Parameters
+            /// ----------
+            /// *topics : str
+            ///     Without topics, call `subscribe` or `assign` before reading.
+            /// group_id : str, optional
+            ///     The group that shares the partitions; by default the consumer reads all of them.
+            /// stop_at_end : bool, default False
+            ///     Whether iteration ends when all messages that existed when it began have been returned.
+            /// config, **configs
+            ///     Kafka's consumer keys, as keywords with underscores (`auto_offset_reset="earliest"`), or in the forms
+            ///     of `connect`.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a key is unknown or a value is invalid.
+            /// UnknownTopicOrPartitionError
+            ///     If a topic does not exist, and `stop_at_end` is set without a `group_id`.
+            #[pyo3(signature = (*topics, group_id=None, stop_at_end=false, config=None, **configs))]
+            fn consumer(
+                &self,
+                py: Python<'_>,
+                topics: Vec<String>,
+                group_id: Option<&str>,
+                stop_at_end: bool,
+                config: Option<Config<'_>>,
+                configs: Option<&Bound<'_, PyDict>>,
+            ) -> PyResult<Consumer> {
+                Consumer::make(
+                    py,
+                    self.source()?,
+                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
+                )
+            }
+
+            /// Create a queue: a member of a share group, which gets the topics' messages one by one; see `Queue`.
+            ///
+            /// Parameters
+            /// ----------
+            /// *topics : str
+            /// group_id : str
+            ///     The group whose members share the messages. Each message is with one member at a time.
+            /// auto_offset_reset : str, optional
+            ///     Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
+            ///     the last hour. It becomes a config of the group. By default the group keeps its own, and a group
+            ///     without one begins at the earliest message.
+            /// idle_timeout : float, optional
+            ///     Loops and `run` end if no message arrives for this many seconds. By default they wait for ever.
+            /// config, **configs
+            ///     Keys that all clients have, as in `connect`.
+            ///
+            /// Raises
+            /// ------
+            /// InvalidConfigError
+            ///     If a key is unknown or a value is invalid.
+            #[pyo3(signature = (*topics, group_id, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[allow(clippy::too_many_arguments)]
+            fn queue<'py>(
+                &self,
+                py: Python<'py>,
+                topics: Vec<String>,
+                group_id: &str,
+                auto_offset_reset: Option<String>,
+                idle_timeout: Option<f64>,
+                config: Option<Config<'py>>,
+                configs: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let start = auto_offset_reset;
+                let wanted = queue::QueueSpec {
+                    topics,
+                    group_id,
+                    start,
+                    idle_timeout,
+                    config: config.as_deref(),
+                    keywords: configs,
+                };
+                queue::make(py, self.source()?, "Queue", wanted)
+            }
+
+            /// Create a queue for asyncio; see `AsyncQueue`.
+            ///
+            /// Parameters
+            /// ----------
+            /// *topics, group_id, auto_offset_reset, idle_timeout, config, **configs
+            ///     As in `queue`.
+            #[pyo3(signature = (*topics, group_id, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[allow(clippy::too_many_arguments)]
+            fn async_queue<'py>(
+                &self,
+                py: Python<'py>,
+                topics: Vec<String>,
+                group_id: &str,
+                auto_offset_reset: Option<String>,
+                idle_timeout: Option<f64>,
+                config: Option<Config<'py>>,
+                configs: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let start = auto_offset_reset;
+                let wanted = queue::QueueSpec {
+                    topics,
+                    group_id,
+                    start,
+                    idle_timeout,
+                    config: config.as_deref(),
+                    keywords: configs,
+                };
+                queue::make(py, self.source()?, "AsyncQueue", wanted)
+            }
+
+            /// Create an admin client: topics, partitions, configs, groups and their offsets.
+            fn admin(&self) -> PyResult<Admin> {
+                Ok(Admin::new(self.source()?))
+            }
+
+            /// Serve a web page that shows the cluster: topics with their records, groups with their lag, brokers.
+            ///
+            /// Parameters
+            /// ----------
+            /// listen : str, default "127.0.0.1:0"
+            ///     The address of the page; port 0 picks a free port. Everyone who can open it can read all records.
+            /// allow_changes : bool, default False
+            ///     Whether the page can change the cluster: the configs of topics, and for a `Cluster` its brokers, its
+            ///     network and its clock.
+            ///
+            /// Returns
+            /// -------
+            /// Console
+            ///     It has the address of the page. A notebook shows the page itself.
+            ///
+            /// Raises
+            /// ------
+            /// ValueError
+            ///     If `listen` is not `host:port`.
+            /// OSError
+            ///     If the address cannot be bound.
+            ///
+            /// Examples
+            /// --------
+            /// >>> import strandline as sl
+            /// >>> from urllib.request import urlopen
+            /// >>> with sl.Cluster() as cluster, cluster.console() as console:
+            /// ...     print(urlopen(console.url).status)
+            /// 200
+            #[pyo3(signature = (listen="127.0.0.1:0", *, allow_changes=false))]
+            fn console(&self, py: Python<'_>, listen: &str, allow_changes: bool) -> PyResult<Console> {
+                Console::open(py, self.source()?, listen, allow_changes)
+            }
+
+            /// Create a producer for asyncio; see `AsyncProducer`.
+            ///
+            /// Parameters
+            /// ----------
+            /// config, **configs
+            ///     As in `producer`.
+            #[pyo3(signature = (config=None, **configs))]
+            fn async_producer(
+                &self,
+                py: Python<'_>,
+                config: Option<Config<'_>>,
+                configs: Option<&Bound<'_, PyDict>>,
+            ) -> PyResult<AsyncProducer> {
+                AsyncProducer::make(py, self.source()?, config.as_deref(), configs)
+            }
+
+            /// Create a consumer of these topics for asyncio; see `AsyncConsumer`.
+            ///
+            /// Parameters
+            /// ----------
+            /// *topics, group_id, stop_at_end, config, **configs
+            ///     As in `consumer`.
+            #[pyo3(signature = (*topics, group_id=None, stop_at_end=false, config=None, **configs))]
+            fn async_consumer(
+                &self,
+                py: Python<'_>,
+                topics: Vec<String>,
+                group_id: Option<&str>,
+                stop_at_end: bool,
+                config: Option<Config<'_>>,
+                configs: Option<&Bound<'_, PyDict>>,
+            ) -> PyResult<AsyncConsumer> {
+                AsyncConsumer::make(
+                    py,
+                    self.source()?,
+                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
+                )
+            }
+
+            /// Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
+            ///
+            /// It tries every address that the brokers advertise, TLS and the login, compares the clocks, and looks for
+            /// partitions without a leader or without enough replicas. `AsyncAdmin.doctor` does the same for asyncio.
+            ///
+            /// Parameters
+            /// ----------
+            /// topic : str, optional
+            ///     Also check this topic: whether it exists, has records, and has an open transaction.
+            /// group : str, optional
+            ///     Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
+            ///
+            /// Returns
+            /// -------
+            /// Diagnosis
+            ///     The findings, the most severe first. `ok` is `False` if there is a problem.
+            ///
+            /// Examples
+            /// --------
+            /// >>> from strandline import Cluster
+            /// >>> with Cluster() as cluster:
+            /// ...     _ = cluster.create_topic("flights")
+            /// ...     cluster.doctor(topic="flihgts").findings[0].text
+            /// 'Topic flihgts does not exist: did you mean flights?'
+            #[pyo3(signature = (topic=None, group=None))]
+            fn doctor(&self, py: Python<'_>, topic: Option<String>, group: Option<String>) -> PyResult<Py<PyAny>> {
+                doctor::examination(self.source()?, topic, group)?.wait(py)
+            }
+
+            /// Create an admin client for asyncio; see `AsyncAdmin`.
+            fn async_admin(&self) -> PyResult<AsyncAdmin> {
+                Ok(AsyncAdmin::new(self.source()?))
+            }
+        }
+    };
+}
+
+pub(crate) use creates_clients;

@@ -1,0 +1,59 @@
+//! Creates topics, for the admin client and for the methods of a cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use pyo3::types::PyList;
+
+use strandline::client::admin::topics::NewTopic;
+
+use crate::clients::described::all;
+use crate::clients::topic::Topic;
+use crate::runtime::call::Call;
+use crate::source::Source;
+
+/// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
+/// `alone` is set.
+pub(crate) fn create_topics(
+    source: &Arc<Source>,
+    topics: impl IntoIterator<Item = (String, i32)>,
+    replication_factor: Option<i16>,
+    configs: Vec<(String, String)>,
+    alone: bool,
+) -> PyResult<Call> {
+    let configs: BTreeMap<_, _> = configs.into_iter().collect();
+    let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
+        replication_factor,
+        configs: configs.clone(),
+        ..NewTopic::new(name, partitions)
+    });
+    let topics: Vec<_> = topics.collect();
+    let (admin, source) = (source.asker()?, source.clone());
+    let brokers = source.brokers().cloned();
+    let making = async move {
+        all(match brokers {
+            Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
+            None => admin.create_topics(&topics, false).await,
+        })
+    };
+    Ok(Call::new(making, move |py, made| {
+        let mut made = made.into_iter().map(|(name, _)| Topic::new(&source, &name));
+        match made.next() {
+            Some(first) if alone => Ok(Py::new(py, first)?.into_any()),
+            first => Ok(PyList::new(py, first.into_iter().chain(made).collect::<Vec<_>>())?.into_any().unbind()),
+        }
+    }))
+}
+
+/// Creates one topic.
+pub(crate) fn create(
+    py: Python<'_>,
+    source: &Arc<Source>,
+    name: &str,
+    partitions: i32,
+    replication_factor: Option<i16>,
+    configs: Vec<(String, String)>,
+) -> PyResult<Py<PyAny>> {
+    create_topics(source, [(name.to_owned(), partitions)], replication_factor, configs, true)?.wait(py)
+}

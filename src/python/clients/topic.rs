@@ -1,0 +1,436 @@
+//! A topic by its name; its properties send requests to the cluster.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+
+use strandline::client::admin::configs::Resource;
+use strandline::client::metadata::TopicView;
+use strandline::client::offsets::{EARLIEST, LATEST};
+use strandline::client::{ClientError, Result};
+use strandline::common::ids::{Offset, TopicPartition};
+use strandline::common::numbers::{bytes, grouped};
+use strandline::protocol::ErrorCode;
+
+use crate::clients::described;
+use crate::runtime;
+use crate::runtime::{Home, convert, errors, types};
+use crate::source::{Reduced, Source, reduced};
+use crate::tables::origin::Origin;
+use crate::tables::scan::ScanArguments;
+use crate::tables::scannable::scannable;
+use crate::tables::stream::Following;
+use crate::tables::{scan, stream};
+
+/// How long a repr waits for the cluster, and a count for records.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A topic of a cluster, by its name; each property sends a new request.
+///
+/// Created by `Cluster.topic`, `Cluster.create_topic` and the same methods of a `Client`. Its repr has the number of
+/// partitions and records, the size and the replication.
+///
+/// >>> from strandline import Cluster
+/// >>> with Cluster() as cluster:
+/// ...     cluster.create_topic("flights", partitions=4)
+/// Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
+#[pyclass(frozen, module = "strandline")]
+pub(crate) struct Topic {
+    inner: Home<(Arc<Source>, String)>,
+}
+
+/// Returns the result of a call with a single item.
+fn only<K, T>(each: Result<Vec<(K, Result<T>)>>) -> Result<T> {
+    let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not answer"));
+    each?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
+}
+
+impl Topic {
+    pub(crate) fn new(source: &Arc<Source>, name: &str) -> Topic {
+        Topic { inner: Home::new("topic", (source.clone(), name.to_owned())) }
+    }
+
+    pub(crate) fn parts(&self) -> PyResult<(&Arc<Source>, &str)> {
+        self.inner.get().map(|(source, name)| (source, name.as_str()))
+    }
+
+    fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
+        self.parts().map(|(source, name)| (Origin::Cluster(source), name))
+    }
+
+    fn view(&self, py: Python<'_>) -> PyResult<Arc<TopicView>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        runtime::wait(py, async { only(admin.describe_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+    }
+
+    fn offsets(&self, py: Python<'_>, timestamp: i64) -> PyResult<Vec<Offset>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            offsets(admin, &view, timestamp).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+}
+
+type Client = strandline::client::admin::Admin;
+
+fn partitions(view: &TopicView) -> Vec<TopicPartition> {
+    (0..view.partitions.len()).map(|index| TopicPartition::new(&*view.name, index as i32)).collect()
+}
+
+async fn offsets(admin: &Client, view: &TopicView, timestamp: i64) -> Result<Vec<Offset>> {
+    let names = partitions(view);
+    let wanted: HashMap<_, _> = names.iter().map(|name| (name.clone(), timestamp)).collect();
+    let found = admin.list_offsets(&wanted).await?;
+    Ok(names.iter().map(|name| found.get(name).map_or(0, |listed| listed.offset)).collect())
+}
+
+async fn record_count(admin: &Client, view: &TopicView) -> Result<i64> {
+    let (starts, ends) = (offsets(admin, view, EARLIEST).await?, offsets(admin, view, LATEST).await?);
+    let ranges = partitions(view).into_iter().zip(starts.into_iter().zip(ends));
+    let ranges: Vec<_> = ranges.map(|(partition, (start, end))| (partition, start, end)).collect();
+    Ok(admin.count_records(&ranges, PATIENCE / 2).await.into_iter().sum())
+}
+
+/// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
+async fn sizes(admin: &Client, view: &TopicView) -> Result<(i64, Option<i64>)> {
+    let (mut local, mut remote) = (0, Some(0));
+    for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
+        for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
+            let TopicPartition { topic, partition } = &replica.partition;
+            let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
+            let leads = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
+            if leads && !replica.is_future {
+                local += replica.size;
+                remote = remote.zip(replica.remote_size).map(|(sum, size)| sum + size);
+            }
+        }
+    }
+    Ok((local, remote))
+}
+
+fn no_remote_size() -> PyErr {
+    let sentence = "the brokers cannot read the object store: local_size has the part on their disks";
+    errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence.to_owned())
+}
+
+impl Topic {
+    fn sizes(&self, py: Python<'_>) -> PyResult<(i64, Option<i64>)> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            sizes(admin, &view).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+}
+
+/// Returns the topic's repr.
+async fn summary(admin: &Client, name: &str) -> Result<String> {
+    let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
+        Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
+        view => view?,
+    };
+    let count = view.partitions.len();
+    let replicas = view.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0);
+    let behind = view.partitions.iter().filter(|partition| partition.isr.len() < partition.replicas.len()).count();
+    let state = match behind {
+        0 => "in sync".to_owned(),
+        behind => format!("{behind} of them not in sync"),
+    };
+    let plural = if count == 1 { "" } else { "s" };
+    let records = grouped(record_count(admin, &view).await?);
+    let size = match sizes(admin, &view).await? {
+        (local, Some(0)) => bytes(local),
+        (local, Some(remote)) => {
+            format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
+        }
+        (local, None) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+    };
+    Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
+}
+
+scannable!(Topic);
+
+#[pymethods]
+impl Topic {
+    /// Its name.
+    #[getter]
+    fn name(&self) -> PyResult<&str> {
+        Ok(self.parts()?.1)
+    }
+
+    /// The number of partitions.
+    #[getter]
+    fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
+        Ok(self.view(py)?.partitions.len())
+    }
+
+    /// The number of replicas of its partitions.
+    #[getter]
+    fn replication_factor(&self, py: Python<'_>) -> PyResult<usize> {
+        Ok(self.view(py)?.partitions.first().map_or(0, |partition| partition.replicas.len()))
+    }
+
+    /// The number of records, counted as by `Admin.count_records`.
+    #[getter]
+    fn record_count(&self, py: Python<'_>) -> PyResult<i64> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            record_count(admin, &view).await
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
+    }
+
+    /// The size of the records in bytes, counted once regardless of the replication factor: `local_size` plus `remote_size`.
+    #[getter]
+    fn size(&self, py: Python<'_>) -> PyResult<i64> {
+        let (local, remote) = self.sizes(py)?;
+        Ok(local + remote.ok_or_else(no_remote_size)?)
+    }
+
+    /// The size of the records on the brokers' disks in bytes, counted once regardless of the replication factor.
+    #[getter]
+    fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
+        Ok(self.sizes(py)?.0)
+    }
+
+    /// The size of the records that are only in the object store in bytes. Apache Kafka does not report it, so it is 0.
+    #[getter]
+    fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
+        self.sizes(py)?.1.ok_or_else(no_remote_size)
+    }
+
+    /// Return the offset of the first available record, for each partition in order.
+    fn earliest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
+        self.offsets(py, EARLIEST)
+    }
+
+    /// Return the offset after the last record, for each partition in order.
+    fn latest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
+        self.offsets(py, LATEST)
+    }
+
+    /// Count the records over time, from the first record to the newest.
+    ///
+    /// Brokers answer from their time indexes, without reading a record, so each offset counts: also markers of
+    /// transactions, aborted records, and records that compaction removed.
+    ///
+    /// Parameters
+    /// ----------
+    /// buckets : int, default 24
+    ///     The number of equal spans of time, from 1 to 1000.
+    ///
+    /// Returns
+    /// -------
+    /// list of TimeSpan
+    ///     Empty if there are no records.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster() as cluster:
+    /// ...     topic = cluster.create_topic("flights")
+    /// ...     with cluster.producer() as producer:
+    /// ...         for hour in (0, 0, 1, 3, 3, 3):
+    /// ...             _ = producer.send("flights", "v", timestamp=f"2013-01-01T0{hour}:00")
+    /// ...     [span.records for span in topic.records_over_time(4)]
+    /// [2, 1, 0, 3]
+    #[pyo3(signature = (buckets=24))]
+    fn records_over_time<'py>(&self, py: Python<'py>, buckets: usize) -> PyResult<Bound<'py, PyList>> {
+        if !(1..=1000).contains(&buckets) {
+            return Err(PyValueError::new_err(format!("buckets is {buckets}: it must be 1 to 1000")));
+        }
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            admin.records_over_time(&partitions(&view), buckets).await
+        };
+        let spans = runtime::wait(py, asking)?.map_err(errors::client)?.into_iter().map(|span| {
+            let moment = |timestamp| convert::datetime(py, timestamp);
+            types::tuple(py, "TimeSpan", (moment(span.start)?, moment(span.end)?, span.records))
+        });
+        PyList::new(py, spans.collect::<PyResult<Vec<_>>>()?)
+    }
+
+    /// Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
+    ///
+    /// Within a partition, rows are in the order of their offsets. Without a `group_id`, the stream also reads
+    /// partitions that are added to the topic, from their first record, once the metadata has them
+    /// (`metadata_max_age_ms`).
+    ///
+    /// Parameters
+    /// ----------
+    /// start : like `start` in `scan`, default "latest"
+    ///     Fixed by this call: "latest" means records that are appended after it.
+    /// partitions, columns, key, value, schema, binary, errors, isolation
+    ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records.
+    /// batch_rows : int, default 65536
+    ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
+    /// max_wait : float, default 1.0
+    ///     The longest wait after the first record of a batch, in seconds; 0 returns what is available.
+    /// group_id : str, optional
+    ///     Makes the stream a member of this group, which assigns the partitions. It starts at the committed offsets,
+    ///     and at `start` if there are none.
+    /// commit : bool, default True
+    ///     Whether to commit the offsets of a batch when the next batch is requested, so that after a failure a record
+    ///     is read again rather than lost. Otherwise only `Stream.commit` commits.
+    ///
+    /// Raises
+    /// ------
+    /// UnknownTopicOrPartitionError
+    ///     If the topic does not exist, or is deleted while it is followed.
+    /// OffsetOutOfRangeError
+    ///     If retention removed records before they were read, and there is no group. A member of a group continues
+    ///     with the first available record.
+    /// ValueError
+    ///     If an argument is invalid.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster() as cluster, cluster.producer() as producer:
+    /// ...     topic = cluster.create_topic("flights")
+    /// ...     with topic.stream(key="utf8", columns=["offset", "key"], max_wait=0) as stream:
+    /// ...         for carrier in ("UA", "AA"):
+    /// ...             _ = producer.send("flights", key=carrier).result()
+    /// ...             print(next(stream).to_pylist())
+    /// [{'offset': 0, 'key': 'UA'}]
+    /// [{'offset': 1, 'key': 'AA'}]
+    #[pyo3(
+        signature = (
+            start=None, *, partitions=None, columns=None, key="binary", value="binary", schema=None, binary="auto",
+            errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation="read_committed"
+        ),
+        text_signature = "($self, start='latest', *, partitions=None, columns=None, key='binary', value='binary', \
+            schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, commit=True, \
+            isolation='read_committed')"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn stream<'py>(
+        &self,
+        py: Python<'py>,
+        start: Option<&Bound<'py, PyAny>>,
+        partitions: Option<Vec<i32>>,
+        columns: Option<&Bound<'py, PyAny>>,
+        key: &str,
+        value: &str,
+        schema: Option<&Bound<'py, PyAny>>,
+        binary: &str,
+        errors: &str,
+        batch_rows: Option<usize>,
+        max_wait: Option<f64>,
+        group_id: Option<&str>,
+        commit: bool,
+        isolation: &str,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let (end, limit, follows) = (None, None, true);
+        let given = ScanArguments {
+            start,
+            end,
+            partitions,
+            columns,
+            key,
+            value,
+            schema,
+            binary,
+            errors,
+            batch_rows,
+            limit,
+            isolation,
+            follows,
+        };
+        stream::make(py, source, name, given, &Following { max_wait, group_id, commit })
+    }
+
+    /// Describe the topic's partitions, their replicas and the progress of each.
+    ///
+    /// The lag of a replica is the distance between its log end and the leader's. It is `None` if the replica's broker
+    /// does not answer within two seconds, because it is down or hangs.
+    ///
+    /// Returns
+    /// -------
+    /// TopicStatus
+    ///     Its repr is a table.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster(brokers=3) as cluster:
+    /// ...     topic = cluster.create_topic("flights", replication_factor=3)
+    /// ...     with cluster.producer(acks="all") as producer:
+    /// ...         _ = producer.send("flights", "v").result()
+    /// ...     [partition] = topic.describe().partitions
+    /// ...     print(sorted(partition.isr), partition.latest_offset, sorted(partition.lag.items()))
+    /// [0, 1, 2] 1 [(0, 0), (1, 0), (2, 0)]
+    fn describe<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let reach = admin.reach(&view).await;
+            Ok((view, reach))
+        };
+        let (view, reach) = runtime::wait(py, asking)?.map_err(errors::client)?;
+        let partitions = view.partitions.iter().zip(reach).enumerate().map(|(index, (partition, reach))| {
+            let log_ends = PyDict::new(py);
+            for node in &partition.replicas {
+                log_ends.set_item(node, reach.log_ends.get(node))?;
+            }
+            let epoch = types::epoch(partition.leader_epoch);
+            let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
+            let fields =
+                (index, partition.leader, epoch, replicas, isr, offline, reach.earliest, reach.latest, log_ends);
+            types::tuple(py, "PartitionStatus", fields)
+        });
+        let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
+        let id = (!view.id.is_zero()).then(|| view.id.to_string());
+        types::tuple(py, "TopicStatus", (&*view.name, id, view.internal, partitions))
+    }
+
+    /// Return the topic's configs: a dict from Kafka's name to a `ConfigEntry`.
+    fn configs<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let resource = [Resource::Topic(name.to_owned())];
+        let asking = async { only(admin.describe_configs(&resource, false).await) };
+        described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
+    }
+
+    /// Delete the topic with all its records.
+    fn delete(&self, py: Python<'_>) -> PyResult<()> {
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        runtime::wait(py, async { only(admin.delete_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
+        let (source, name) = self.parts()?;
+        reduced(py, source, "topic", Some(name))
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let (source, name) = self.parts()?;
+        let summary = match source.admin() {
+            Err(_) => "its cluster is closed".to_owned(),
+            Ok(admin) => match runtime::wait_for(py, summary(admin, name), Some(PATIENCE))? {
+                Some(Ok(summary)) => summary,
+                Some(Err(error)) => error.to_string(),
+                None => format!("no answer within {} s", PATIENCE.as_secs()),
+            },
+        };
+        Ok(format!("Topic '{name}': {summary}"))
+    }
+}

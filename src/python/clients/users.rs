@@ -1,0 +1,198 @@
+//! The calls of the admin client on users and quotas, and the named tuples `User` and `Quota` of `types.py`.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use strandline::client::admin::quotas::QuotaEntity;
+use strandline::security::Secret;
+use strandline::security::sasl::Mechanism;
+
+use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
+use crate::clients::described::{all, done, list};
+use crate::runtime::call::{Call, faces, nothing};
+use crate::runtime::{errors, types};
+
+faces! {
+    AdminState
+    waits {
+        /// List the users that can log in by SCRAM.
+        ///
+        /// Parameters
+        /// ----------
+        /// names : list of str, optional
+        ///     By default all.
+        ///
+        /// Returns
+        /// -------
+        /// list of User
+        ///
+        /// Raises
+        /// ------
+        /// ResourceNotFoundError
+        ///     If there is no such user.
+        /// ClusterAuthorizationFailedError
+        ///     If the user of this client lacks DESCRIBE on the cluster.
+        #[pyo3(signature = (names=None))]
+        fn describe_users(&self, py, names: Option<Vec<String>>) -> Call {
+            let admin = self.source()?.asker()?;
+            let asking = async move { all(admin.describe_users(&names.unwrap_or_default()).await) };
+            Ok(Call::new(asking, |py, found| {
+                list(py, &found, |(name, mechanisms)| {
+                    let names: Vec<&str> = mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
+                    types::tuple(py, "User", (name, names))
+                })
+            }))
+        }
+
+        /// Set the password of a user, and create the user if there is none with this name.
+        ///
+        /// The password itself is not sent: brokers get it salted and hashed. Connections that are open stay open.
+        ///
+        /// Parameters
+        /// ----------
+        /// user, password : str
+        /// mechanisms : list of str, optional
+        ///     "SCRAM-SHA-256" or "SCRAM-SHA-512"; by default both.
+        /// iterations : int, optional
+        ///     How often the password is hashed: from 4096, the default, to 16384.
+        ///
+        /// Raises
+        /// ------
+        /// InvalidRequestError
+        ///     If the password is empty, or a mechanism has no passwords.
+        /// UnacceptableCredentialError
+        ///     If the name is empty, or the number of iterations is not allowed.
+        /// ClusterAuthorizationFailedError
+        ///     If the user of this client lacks ALTER on the cluster.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster(users={"admin": "secret"}) as cluster:
+        /// ...     cluster.admin().set_password("alice", "hush")
+        /// ...     login = {"sasl_mechanism": "SCRAM-SHA-512", "sasl_username": "alice", "sasl_password": "hush"}
+        /// ...     print(sl.Admin(**{**cluster.client_config(), **login}).describe_users())
+        /// [User(name='alice', mechanisms=['SCRAM-SHA-256', 'SCRAM-SHA-512'])]
+        #[pyo3(signature = (user, password, *, mechanisms=None, iterations=None))]
+        fn set_password(
+            &self,
+            py,
+            user: String,
+            password: String,
+            mechanisms: Option<Vec<String>>,
+            iterations: Option<NonZeroU32>,
+        ) -> Call {
+            let password = Secret::new(password);
+            let named = |name: &String| {
+                let unknown = || errors::invalid(format!("mechanisms has {name:?}: it must be SCRAM-SHA-256 or SCRAM-SHA-512"));
+                Mechanism::named(name).ok_or_else(unknown)
+            };
+            let mechanisms = mechanisms.iter().flatten().map(named).collect::<PyResult<Vec<_>>>()?;
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { admin.set_password(&user, &password, &mechanisms, iterations).await }, nothing))
+        }
+
+        /// Delete users with all their passwords. Connections that are open stay open.
+        ///
+        /// Parameters
+        /// ----------
+        /// names : list of str
+        ///
+        /// Raises
+        /// ------
+        /// ResourceNotFoundError
+        ///     If there is no such user.
+        /// ClusterAuthorizationFailedError
+        ///     If the user of this client lacks ALTER on the cluster.
+        fn delete_users(&self, py, names: Vec<String>) -> Call {
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { done(admin.delete_users(&names).await) }, nothing))
+        }
+
+        /// List quotas.
+        ///
+        /// Parameters
+        /// ----------
+        /// user, client_id, ip : str, optional
+        ///     Only the quotas of this user, client id or address; "<default>" means those of all that have no quota
+        ///     of their own. By default all quotas.
+        ///
+        /// Returns
+        /// -------
+        /// list of Quota
+        ///
+        /// Raises
+        /// ------
+        /// ClusterAuthorizationFailedError
+        ///     If the user of this client lacks DESCRIBE_CONFIGS on the cluster.
+        #[pyo3(signature = (*, user=None, client_id=None, ip=None))]
+        fn describe_quotas(&self, py, user: Option<String>, client_id: Option<String>, ip: Option<String>) -> Call {
+            let admin = self.source()?.asker()?;
+            let wanted = QuotaEntity { user, client_id, ip };
+            Ok(Call::new(async move { admin.describe_quotas(&wanted).await }, |py, found| {
+                list(py, &found, |(entity, limits)| {
+                    let dict = PyDict::new(py);
+                    limits.iter().try_for_each(|(limit, value)| dict.set_item(limit, value))?;
+                    types::tuple(py, "Quota", (&entity.user, &entity.client_id, &entity.ip, dict))
+                })
+            }))
+        }
+
+        /// Change quotas: of a user, a client id, both together, or an address. Limits that are not named stay.
+        ///
+        /// Parameters
+        /// ----------
+        /// user, client_id, ip : str, optional
+        ///     At least one of them; "<default>" means all that have no quota of their own.
+        /// set : dict of str to float, optional
+        ///     The new limits, by Kafka's names: `producer_byte_rate`, `consumer_byte_rate`, `request_percentage` and
+        ///     `controller_mutation_rate`; for an address `connection_creation_rate`.
+        /// delete : list of str, optional
+        ///     The limits to remove.
+        /// validate_only : bool, default False
+        ///     Whether the broker only checks the change.
+        ///
+        /// Raises
+        /// ------
+        /// InvalidRequestError
+        ///     If a limit is unknown, or not positive.
+        /// ClusterAuthorizationFailedError
+        ///     If the user of this client lacks ALTER_CONFIGS on the cluster.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster:
+        /// ...     admin = cluster.admin()
+        /// ...     admin.alter_quotas(client_id="loader", set={"producer_byte_rate": 1_000_000})
+        /// ...     print(admin.describe_quotas()[0].limits)
+        /// {'producer_byte_rate': 1000000.0}
+        #[pyo3(signature = (*, user=None, client_id=None, ip=None, set=None, delete=None, validate_only=false))]
+        fn alter_quotas(
+            &self,
+            py,
+            user: Option<String>,
+            client_id: Option<String>,
+            ip: Option<String>,
+            set: Option<BTreeMap<String, f64>>,
+            delete: Option<Vec<String>>,
+            validate_only: bool,
+        ) -> Call {
+            let entity = QuotaEntity { user, client_id, ip };
+            if entity == QuotaEntity::default() {
+                return Err(PyTypeError::new_err("name whose quota: user=NAME, client_id=ID or ip=ADDRESS"));
+            }
+            let set = set.into_iter().flatten().map(|(limit, value)| (limit, Some(value)));
+            let limits: Vec<_> = set.chain(delete.into_iter().flatten().map(|limit| (limit, None))).collect();
+            let admin = self.source()?.asker()?;
+            Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, validate_only).await }, nothing))
+        }
+    }
+    plain {}
+    Admin {}
+    AsyncAdmin {}
+}

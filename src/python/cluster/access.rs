@@ -1,0 +1,124 @@
+//! The configuration with which the clients of other projects connect to a cluster.
+
+use std::path::Path;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use strandline::cluster::Access;
+use strandline::config::listener::SecurityProtocol;
+use strandline::security::Secret;
+
+use crate::runtime::errors;
+
+/// Returns the user with the password; without a name, the first one.
+fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a str, &'a Secret)>> {
+    match user {
+        // The first user is the cluster's own.
+        None => Ok(access.users.get(1).map(|(user, password)| (user.as_str(), password))),
+        Some(user) => {
+            let password = access.password(user).ok_or_else(|| {
+                let known: Vec<&str> = access.users.iter().skip(1).map(|(known, _)| known.as_str()).collect();
+                errors::invalid(format!("there is no user {user:?}: the users are {known:?}"))
+            })?;
+            Ok(Some((user, password)))
+        }
+    }
+}
+
+/// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the CA in a
+/// file, which is in the cluster's data dir.
+pub(crate) fn registry_config<'py>(
+    py: Python<'py>,
+    url: &str,
+    access: &Access,
+    user: Option<&str>,
+    data_dir: &Path,
+) -> PyResult<Bound<'py, PyDict>> {
+    let config = PyDict::new(py);
+    config.set_item("url", url)?;
+    if let Some(authority) = &access.authority {
+        let path = data_dir.join("schema-registry-authority.pem");
+        std::fs::write(&path, authority)?;
+        config.set_item("ssl.ca.location", path.to_string_lossy())?;
+    }
+    if let Some((user, password)) = login(access, user)? {
+        config.set_item("basic.auth.user.info", format!("{user}:{}", password.reveal()))?;
+    }
+    Ok(config)
+}
+
+/// Returns the configuration for a client of this style.
+pub(crate) fn client_config<'py>(
+    py: Python<'py>,
+    bootstrap: &str,
+    access: &Access,
+    user: Option<&str>,
+    style: &str,
+) -> PyResult<Bound<'py, PyDict>> {
+    let login = login(access, user)?;
+    let config = PyDict::new(py);
+    let protocol = access.protocol.name();
+    let authority = access.authority.as_deref();
+    match style {
+        "strandline" => {
+            config.set_item("bootstrap_servers", bootstrap)?;
+            for (key, value) in access.client(login) {
+                config.set_item(key.replace('.', "_"), value)?;
+            }
+        }
+        "librdkafka" => {
+            config.set_item("bootstrap.servers", bootstrap)?;
+            config.set_item("security.protocol", protocol)?;
+            if let Some(authority) = authority {
+                config.set_item("ssl.ca.pem", authority)?;
+            }
+            if let Some((user, password)) = login {
+                config.set_item("sasl.mechanism", "PLAIN")?;
+                config.set_item("sasl.username", user)?;
+                config.set_item("sasl.password", password.reveal())?;
+            }
+        }
+        "java" => {
+            config.set_item("bootstrap.servers", bootstrap)?;
+            config.set_item("security.protocol", protocol)?;
+            if let Some(authority) = authority {
+                config.set_item("ssl.truststore.type", "PEM")?;
+                config.set_item("ssl.truststore.certificates", authority)?;
+            }
+            if let Some((user, password)) = login {
+                let password = password.reveal().replace('\\', "\\\\").replace('"', "\\\"");
+                let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
+                config.set_item("sasl.mechanism", "PLAIN")?;
+                let text = format!("{module} required username=\"{user}\" password=\"{password}\";");
+                config.set_item("sasl.jaas.config", text)?;
+            }
+        }
+        "aiokafka" | "kafka-python" => {
+            config.set_item("bootstrap_servers", bootstrap)?;
+            if access.protocol != SecurityProtocol::Plaintext {
+                config.set_item("security_protocol", protocol)?;
+            }
+            if let Some(authority) = authority {
+                let trusted = PyDict::new(py);
+                trusted.set_item("cadata", authority)?;
+                let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
+                config.set_item("ssl_context", context)?;
+            }
+            if let Some((user, password)) = login {
+                config.set_item("sasl_mechanism", "PLAIN")?;
+                config.set_item("sasl_plain_username", user)?;
+                config.set_item("sasl_plain_password", password.reveal())?;
+            }
+        }
+        other => {
+            let sentence = format!(
+                "style is {other:?}: it must be 'strandline', 'librdkafka', 'java', 'aiokafka', 'kafka-python' or \
+                 'schema-registry'"
+            );
+            return Err(PyValueError::new_err(sentence));
+        }
+    }
+    Ok(config)
+}

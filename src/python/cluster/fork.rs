@@ -1,0 +1,114 @@
+//! Independent copies of a cluster: `Cluster.fork`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use tempfile::TempDir;
+
+use strandline::cluster::ForkOptions;
+use strandline::common::clock::{Clock as _, ManualClock};
+use strandline::log::fs::{FileSystem as _, RealFs};
+
+use crate::cluster::Cluster;
+use crate::runtime;
+use crate::runtime::errors;
+use crate::runtime::errors::local;
+use crate::source::Source;
+use crate::source::brokers::Brokers;
+use crate::source::time::Time;
+
+/// Converts the error of a copy to an exception.
+/// Creates a temporary folder on the volume of `data_dir`, so that a copy can share its files.
+fn temporary_beside(data_dir: &Path) -> PyResult<TempDir> {
+    let prefix = "strandline-";
+    match data_dir.parent() {
+        Some(parent)
+            if !RealFs::is_same_volume(&std::env::temp_dir(), data_dir) && RealFs::is_same_volume(parent, data_dir) =>
+        {
+            // The parent may be read-only. Then the files are copied.
+            Ok(TempDir::with_prefix_in(prefix, parent).or_else(|_| TempDir::with_prefix(prefix))?)
+        }
+        _ => Ok(TempDir::with_prefix(prefix)?),
+    }
+}
+
+#[pymethods]
+impl Cluster {
+    /// Start an independent copy of this cluster, with everything that it has at this moment.
+    ///
+    /// The copy has all records, groups with their offsets, transactions, users, permissions and configs. It can be changed
+    /// without an effect on this cluster, and the reverse. It shares the files of closed segments, which never change, so
+    /// it takes milliseconds and little space for any amount of data. Clients can go on writing meanwhile; the copy is as
+    /// of one moment through all partitions.
+    ///
+    /// The clients of this cluster do not reach the copy. So its groups have no members, and transactions that were open
+    /// are aborted in it.
+    ///
+    /// Parameters
+    /// ----------
+    /// data_dir : path-like, optional
+    ///     A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
+    ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
+    ///     what the copy has written to the object store.
+    /// topics : list of str, optional
+    ///     The topics to copy; by default all. Groups, users and permissions are always copied.
+    ///
+    /// Returns
+    /// -------
+    /// Cluster
+    ///     The running copy, at an address of its own. It has a cluster id of its own, and the same passwords.
+    ///
+    /// Raises
+    /// ------
+    /// UnknownTopicOrPartitionError
+    ///     If one of the topics does not exist.
+    /// TimeoutError
+    ///     If a partition has no leader, because its brokers do not run.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster:
+    /// ...     topic = cluster.create_topic("flights")
+    /// ...     with cluster.producer() as producer:
+    /// ...         delivery = producer.send("flights", value="EWR-IAH")
+    /// ...     with cluster.fork() as copy:
+    /// ...         with copy.producer() as producer:
+    /// ...             delivery = producer.send("flights", value="LGA-ATL")
+    /// ...         print(copy.topic("flights").record_count, topic.record_count)
+    /// 2 1
+    #[pyo3(signature = (data_dir=None, *, topics=None))]
+    fn fork(&self, py: Python<'_>, data_dir: Option<PathBuf>, topics: Option<Vec<String>>) -> PyResult<Cluster> {
+        let brokers = self.running()?;
+        let time = match brokers.time() {
+            Time::System => Time::System,
+            Time::Manual(clock) => Time::Manual(ManualClock::new(clock.now())),
+        };
+        let temporary = match &data_dir {
+            None => Some(temporary_beside(brokers.data_dir())?),
+            Some(_) => None,
+        };
+        let data_dir = match (&temporary, data_dir) {
+            (Some(folder), _) => folder.path().to_owned(),
+            (None, given) => given.unwrap_or_default(),
+        };
+        if temporary.is_none() && RealFs.list(&data_dir).is_ok_and(|entries| !entries.is_empty()) {
+            let sentence = format!("{} is not empty: a copy needs a new folder", data_dir.display());
+            return Err(errors::invalid(sentence));
+        }
+        let mut options = ForkOptions { topics, clock: None, durable: temporary.is_none() };
+        if let Time::Manual(clock) = &time {
+            options.clock = Some(clock.clone());
+        }
+        let forking = {
+            let (brokers, data_dir) = (brokers.clone(), data_dir.clone());
+            async move { brokers.local().fork(&data_dir, &options).await }
+        };
+        let copy = Arc::new(runtime::wait(py, forking)?.map_err(local)?);
+        let copy = Brokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
+        copy.mark_as_fork();
+        let source = Source::of_brokers(&copy, py)?;
+        Ok(Cluster::of(copy, source))
+    }
+}

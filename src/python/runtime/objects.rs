@@ -1,0 +1,107 @@
+//! Arrow values as Python objects, as pyarrow's `to_pylist` returns them.
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{
+    Date32Type, Decimal128Type, Decimal256Type, DurationMicrosecondType, DurationNanosecondType, Float32Type,
+    Float64Type, Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, Time64NanosecondType, UInt32Type,
+    UInt64Type,
+};
+use arrow_array::{Array, ArrayRef};
+use arrow_schema::{DataType, TimeUnit};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList};
+
+/// The day with number 0 in Python's calendar that Arrow counts from.
+const EPOCH: i32 = 719_163;
+
+/// Returns the value of a row.
+pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bound<'py, PyAny>> {
+    if array.is_null(row) {
+        return Ok(py.None().into_bound(py));
+    }
+    let datetime = || py.import("datetime");
+    match array.data_type() {
+        DataType::Null => Ok(py.None().into_bound(py)),
+        DataType::Boolean => array.as_boolean().value(row).into_bound_py_any(py),
+        DataType::Int32 => array.as_primitive::<Int32Type>().value(row).into_bound_py_any(py),
+        DataType::Int64 => array.as_primitive::<Int64Type>().value(row).into_bound_py_any(py),
+        DataType::UInt32 => array.as_primitive::<UInt32Type>().value(row).into_bound_py_any(py),
+        DataType::UInt64 => array.as_primitive::<UInt64Type>().value(row).into_bound_py_any(py),
+        DataType::Float32 => array.as_primitive::<Float32Type>().value(row).into_bound_py_any(py),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(row).into_bound_py_any(py),
+        DataType::Utf8 => array.as_string::<i32>().value(row).into_bound_py_any(py),
+        DataType::Binary => Ok(PyBytes::new(py, array.as_binary::<i32>().value(row)).into_any()),
+        DataType::FixedSizeBinary(_) => Ok(PyBytes::new(py, array.as_fixed_size_binary().value(row)).into_any()),
+        DataType::Decimal128(..) | DataType::Decimal256(..) => {
+            let text = match array.data_type() {
+                DataType::Decimal128(..) => array.as_primitive::<Decimal128Type>().value_as_string(row),
+                _ => array.as_primitive::<Decimal256Type>().value_as_string(row),
+            };
+            py.import("decimal")?.call_method1("Decimal", (text,))
+        }
+        DataType::Date32 => {
+            let day = array.as_primitive::<Date32Type>().value(row).saturating_add(EPOCH);
+            datetime()?.getattr("date")?.call_method1("fromordinal", (day,))
+        }
+        DataType::Time32(_) | DataType::Time64(_) => {
+            let micros = match array.data_type() {
+                DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
+                DataType::Time64(TimeUnit::Nanosecond) => {
+                    array.as_primitive::<Time64NanosecondType>().value(row) / 1000
+                }
+                _ => array.as_primitive::<Time64MicrosecondType>().value(row),
+            };
+            let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
+            datetime()?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
+        }
+        DataType::Duration(unit) => {
+            let micros = match unit {
+                TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
+                _ => array.as_primitive::<DurationNanosecondType>().value(row) / 1000,
+            };
+            datetime()?.call_method1("timedelta", (0, 0, micros))
+        }
+        DataType::Timestamp(unit, zone) => {
+            let per_second = match unit {
+                TimeUnit::Second => 1,
+                TimeUnit::Millisecond => 1_000,
+                TimeUnit::Microsecond => 1_000_000,
+                TimeUnit::Nanosecond => 1_000_000_000,
+            };
+            let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
+            let (seconds, rest) = (number.div_euclid(per_second), number.rem_euclid(per_second));
+            let micros = rest * 1_000_000 / per_second;
+            let datetime = datetime()?;
+            let zone = if zone.is_some() { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
+            let epoch = datetime.call_method1("datetime", (1970, 1, 1, 0, 0, 0, 0, zone))?;
+            epoch.add(datetime.call_method1("timedelta", (0, seconds, micros))?)
+        }
+        DataType::Dictionary(..) => {
+            let dictionary = array.as_any_dictionary();
+            object(py, dictionary.values(), dictionary.normalized_keys()[row])
+        }
+        DataType::List(_) => list(py, &array.as_list::<i32>().value(row)).map(Bound::into_any),
+        DataType::Map(..) => {
+            let entries = array.as_map().value(row);
+            let dict = PyDict::new(py);
+            for index in 0..entries.len() {
+                dict.set_item(object(py, entries.column(0), index)?, object(py, entries.column(1), index)?)?;
+            }
+            Ok(dict.into_any())
+        }
+        DataType::Struct(fields) => {
+            let dict = PyDict::new(py);
+            for (field, column) in fields.iter().zip(array.as_struct().columns()) {
+                dict.set_item(field.name(), object(py, column, row)?)?;
+            }
+            Ok(dict.into_any())
+        }
+        other => Err(PyValueError::new_err(format!("{other} has no Python object"))),
+    }
+}
+
+fn list<'py>(py: Python<'py>, items: &ArrayRef) -> PyResult<Bound<'py, PyList>> {
+    PyList::new(py, (0..items.len()).map(|index| object(py, items, index)).collect::<PyResult<Vec<_>>>()?)
+}

@@ -1,0 +1,192 @@
+//! The record batches of a scan, one by one, for libraries with Arrow's PyCapsule interface; and the warning about
+//! fields without a column.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow_array::ffi::to_ffi;
+use arrow_array::ffi_stream::FFI_ArrowArrayStream;
+use arrow_array::{Array, RecordBatch, RecordBatchIterator, RecordBatchReader, StructArray};
+use arrow_schema::{ArrowError, SchemaRef};
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use pyo3::types::PyCapsule;
+
+use strandline::arrow::scan::Progress;
+use strandline::arrow::{Scan, ScanError, ScanReader};
+
+use crate::runtime;
+use crate::runtime::{Apart, Home, errors};
+use crate::tables::capsules::{ARRAY, SCHEMA, STREAM};
+
+/// Warns about fields that have no column, if there are any.
+pub(crate) fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
+    if left_out.is_empty() {
+        return Ok(());
+    }
+    let fields: Vec<(&String, &u64)> = left_out.iter().collect();
+    py.import("strandline.scan")?.getattr("_left_out")?.call1((topic, fields)).map(drop)
+}
+
+/// A reader for code that may not be Python: at its end it warns about fields that have no column.
+pub(crate) struct Warning {
+    topic: String,
+    reader: ScanReader,
+    ended: bool,
+}
+
+impl Warning {
+    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> Warning {
+        Warning { topic: scan.topic().to_owned(), reader, ended: false }
+    }
+}
+
+impl Iterator for Warning {
+    type Item = Result<RecordBatch, ArrowError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = self.reader.next();
+        let left_out = self.reader.left_out();
+        // Some consumers ask once more at the end.
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) && !left_out.is_empty() {
+            // While the interpreter exits, the warning cannot be shown.
+            let warned = Python::try_attach(|py| warn(py, &self.topic, left_out));
+            return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
+        }
+        next
+    }
+}
+
+impl RecordBatchReader for Warning {
+    fn schema(&self) -> SchemaRef {
+        self.reader.schema()
+    }
+}
+
+/// An iterator over the batches of a scan.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub(crate) struct NativeBatches {
+    inner: Home<Batches>,
+    progress: Arc<Progress>,
+    topic: String,
+    outgrown: AtomicBool,
+}
+
+impl NativeBatches {
+    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> NativeBatches {
+        let (progress, topic) = (reader.progress(), scan.topic().to_owned());
+        let inner = Home::new("scan", Batches::new(reader));
+        NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false) }
+    }
+}
+
+type Next = Result<Option<RecordBatch>, ScanError>;
+
+struct Batches {
+    reader: Arc<Mutex<ScanReader>>,
+    /// The batch that was being read when Ctrl-C ended the wait: it is the next one.
+    coming: Mutex<Option<Apart<Next>>>,
+}
+
+impl Batches {
+    fn new(reader: ScanReader) -> Batches {
+        Batches { reader: Arc::new(Mutex::new(reader)), coming: Mutex::new(None) }
+    }
+
+    fn next(&self, py: Python<'_>) -> PyResult<Next> {
+        let coming = self.coming.lock().take();
+        let mut coming = match coming {
+            Some(coming) => coming,
+            None => {
+                let reader = self.reader.clone();
+                runtime::apart(move || reader.lock().next_batch())?
+            }
+        };
+        let next = runtime::join(py, &mut coming);
+        if next.is_err() {
+            *self.coming.lock() = Some(coming);
+        }
+        next
+    }
+}
+
+#[pymethods]
+impl NativeBatches {
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__(&self, py: Python<'_>) -> PyResult<Option<NativeBatch>> {
+        let batches = self.inner.get()?;
+        match batches.next(py)? {
+            Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
+            Ok(None) => {
+                warn(py, &self.topic, batches.reader.lock().left_out())?;
+                Ok(None)
+            }
+            Err(ScanError::Outgrown) => {
+                self.outgrown.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
+            Err(other) => Err(errors::scan(other)),
+        }
+    }
+
+    /// Whether the batches ended because the scan must be `widened`.
+    #[getter]
+    fn outgrown(&self) -> bool {
+        self.outgrown.load(Ordering::Relaxed)
+    }
+
+    /// The number of offsets that were read, and their total.
+    #[getter]
+    fn progress(&self) -> (u64, u64) {
+        (self.progress.done(), self.progress.total())
+    }
+}
+
+/// One batch of rows, for libraries with Arrow's PyCapsule interface.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub(crate) struct NativeBatch {
+    batch: RecordBatch,
+}
+
+impl NativeBatch {
+    pub(crate) fn new(batch: RecordBatch) -> NativeBatch {
+        NativeBatch { batch }
+    }
+}
+
+#[pymethods]
+impl NativeBatch {
+    /// Return the batch as a pair of capsules: an Arrow schema and an array of structs.
+    #[pyo3(signature = (requested_schema=None))]
+    fn __arrow_c_array__<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+    ) -> PyResult<(Bound<'py, PyCapsule>, Bound<'py, PyCapsule>)> {
+        // The interface allows a producer to ignore the requested schema.
+        let _ = requested_schema;
+        let data = StructArray::from(self.batch.clone()).into_data();
+        let (array, schema) = to_ffi(&data).map_err(|cause| errors::scan(ScanError::Arrow(cause)))?;
+        Ok((PyCapsule::new_with_value(py, schema, SCHEMA)?, PyCapsule::new_with_value(py, array, ARRAY)?))
+    }
+
+    /// Return a stream of only this batch in a capsule.
+    #[pyo3(signature = (requested_schema=None))]
+    fn __arrow_c_stream__<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+    ) -> PyResult<Bound<'py, PyCapsule>> {
+        let _ = requested_schema;
+        let reader = RecordBatchIterator::new([Ok(self.batch.clone())], self.batch.schema());
+        PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(Box::new(reader)), STREAM)
+    }
+
+    fn __len__(&self) -> usize {
+        self.batch.num_rows()
+    }
+}

@@ -1,0 +1,424 @@
+//! A topic as a table: the arguments of `Topic.scan`, and the streams for Arrow's PyCapsule interface.
+//!
+//! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan.py`) and handles pyarrow, pandas,
+//! polars and DuckDB. This module is its native part.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow_array::RecordBatchReader;
+use arrow_array::ffi_stream::FFI_ArrowArrayStream;
+use arrow_schema::Schema;
+use arrow_schema::ffi::FFI_ArrowSchema;
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyCapsule, PyDict, PyInt, PyList, PyString};
+
+use strandline::arrow::scan::{BATCH_ROWS, INFERRED_FROM, Position};
+use strandline::arrow::schema::{Inferred, OnError};
+use strandline::arrow::source::SharedSource;
+use strandline::arrow::{Binary, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
+use strandline::common::clock::SystemClock;
+use strandline::common::ids::{Offset, Timestamp};
+use strandline::protocol::ErrorCode;
+
+use crate::runtime;
+use crate::runtime::{Home, convert, errors};
+use crate::tables::batches::{NativeBatches, Warning};
+use crate::tables::capsules::{SCHEMA, STREAM};
+use crate::tables::origin::{Location, Origin, layout};
+use crate::tables::{pickling, store_logs};
+
+/// Arrow's names for the contents of capsules.
+/// The arguments of `Topic.scan`, unchecked.
+pub(crate) struct ScanArguments<'a, 'py> {
+    pub(crate) start: Option<&'a Bound<'py, PyAny>>,
+    pub(crate) end: Option<&'a Bound<'py, PyAny>>,
+    pub(crate) partitions: Option<Vec<i32>>,
+    pub(crate) columns: Option<&'a Bound<'py, PyAny>>,
+    pub(crate) key: &'a str,
+    pub(crate) value: &'a str,
+    pub(crate) schema: Option<&'a Bound<'py, PyAny>>,
+    pub(crate) binary: &'a str,
+    pub(crate) errors: &'a str,
+    pub(crate) batch_rows: Option<usize>,
+    pub(crate) limit: Option<u64>,
+    pub(crate) isolation: &'a str,
+    /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
+    /// from the whole topic.
+    pub(crate) follows: bool,
+}
+
+/// A scan with fixed offsets.
+pub(crate) struct Fixed {
+    pub(crate) scan: Scan,
+    /// Whether the user left the layout of bytes to `auto`.
+    pub(crate) auto: bool,
+}
+
+/// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
+pub(crate) fn make<'py>(
+    py: Python<'py>,
+    origin: &Origin<'_>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let Fixed { scan, auto } = fix(py, origin, topic, given)?;
+    let native = NativeScan { scan: Home::new("scan", scan), auto, place: origin.place() };
+    py.import("strandline.scan")?.getattr("Scan")?.call1((native,))
+}
+
+/// Fixes the offsets of a scan of `topic`.
+pub(crate) fn fix<'py>(
+    py: Python<'py>,
+    origin: &Origin<'_>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+) -> PyResult<Fixed> {
+    let auto = given.binary == "auto";
+    let shape = Shape {
+        key: match given.key {
+            "schema" => Decoding::Binary,
+            key => Decoding::parse("key", key).map_err(errors::scan)?,
+        },
+        value: match given.value {
+            "json" | "schema" | "debezium" => Decoding::Binary,
+            value => Decoding::parse("value", value).map_err(errors::scan)?,
+        },
+        binary: layout(given.binary)?,
+        on_error: OnError::parse(given.errors).map_err(errors::scan)?,
+        ..Shape::default()
+    };
+    let open_start = if given.follows { Position::Latest } else { Position::Earliest };
+    let options = ScanOptions {
+        start: given.start.map_or(Ok(open_start), |start| position(py, origin, topic, start, "start"))?,
+        end: given.end.map_or(Ok(Position::Latest), |end| position(py, origin, topic, end, "end"))?,
+        partitions: given.partitions,
+        shape: shape.clone(),
+        batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
+        limit: given.limit,
+        read_committed: match given.isolation {
+            "read_uncommitted" => false,
+            "read_committed" => true,
+            other => {
+                let sentence = format!("isolation is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
+                return Err(PyValueError::new_err(sentence));
+            }
+        },
+    };
+    let columns = given.columns.map(columns).transpose()?;
+    let schema = match (given.value, given.schema) {
+        ("json", Some(schema)) => Some(parse_schema(schema)?),
+        (_, None) => None,
+        (value, Some(_)) => {
+            let sentence = format!("schema works only with value=\"json\": value is {value:?}");
+            return Err(PyValueError::new_err(sentence));
+        }
+    };
+    let schemas = match given.value {
+        "schema" => Some(origin.schemas(py, Form::Value)?),
+        "debezium" => Some(origin.schemas(py, Form::Debezium)?),
+        _ => None,
+    };
+    let of_keys = (given.key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
+    let infer = given.value == "json" && schema.is_none();
+    let follows = given.follows;
+    let source = open(py, origin, topic)?;
+    let mut fixing = runtime::apart(move || {
+        let partitions = options.partitions.clone();
+        let scan = Scan::new(source.clone(), options)?;
+        let sample = || match follows {
+            true => Scan::new(source.clone(), ScanOptions { partitions: partitions.clone(), ..ScanOptions::default() }),
+            false => Ok(scan.clone()),
+        };
+        let key_schemas = match of_keys {
+            Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
+            None => None,
+        };
+        let (json, inferred) = match &schemas {
+            Some(schemas) => (Some(sample()?.infer_schemas(schemas, Some(INFERRED_FROM))?), Inferred::Fields),
+            None if infer => (Some(sample()?.infer_json(INFERRED_FROM)?), Inferred::Fields),
+            None => (schema, Inferred::No),
+        };
+        // The columns of a stream are fixed when it starts.
+        if follows && inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty()) {
+            let sentence = match schemas {
+                None => "value is \"json\", and no record is a JSON object with fields: give a schema",
+                Some(_) => "the topic is empty, and its subject has no schema: register one first",
+            };
+            return Err(ScanError::Invalid(sentence.to_owned()));
+        }
+        let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
+        scan.with_shape(shape.choose(columns.as_deref())?)
+    })?;
+    let scan = runtime::join(py, &mut fixing)?;
+    Ok(Fixed { scan: scan.map_err(errors::scan)?, auto })
+}
+
+/// Imports a schema from any object with Arrow's PyCapsule interface, including polars' schemas.
+fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
+    if !given.hasattr("__arrow_c_schema__")? {
+        let kind = given.get_type().name()?;
+        return Err(PyTypeError::new_err(format!(
+            "schema is {kind}: it must be a pyarrow.Schema, or anything else with __arrow_c_schema__"
+        )));
+    }
+    imported(given.call_method0("__arrow_c_schema__")?.cast::<PyCapsule>()?)
+}
+
+/// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
+/// requests, and requests to the object store for remote records.
+fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSource> {
+    let source = match origin {
+        Origin::Cluster(source) => source,
+        Origin::Logs(source, _) => return Ok(Arc::new((*source).clone())),
+        Origin::Store(source, _) => return Ok(Arc::new((*source).clone())),
+    };
+    if let Some(opening) = source.log_source(topic) {
+        match runtime::wait(py, opening)? {
+            Ok(source) => return Ok(Arc::new(source)),
+            // Some records are only in the object store.
+            Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
+            // A leader may still wait for the object store. Requests are repeated until it has read it.
+            Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
+            Err(code) => return Err(errors::coded(code, format!("topic {topic}: {}", code.message()))),
+        }
+    }
+    let admin = source.admin()?;
+    store_logs::checked(py, source, FetchSource::new(admin.network().clone(), topic, admin.timeout()))
+}
+
+/// Returns the columns: from a list of column names, or from a dict of new names and column names.
+fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+    if given.is_instance_of::<PyString>() {
+        return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
+    }
+    match given.cast::<PyDict>() {
+        Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
+        Err(_) => {
+            let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
+            let named = |name: String| (name.strip_prefix("value.").unwrap_or(&name).to_owned(), name);
+            Ok(names.into_iter().map(named).collect())
+        }
+    }
+}
+
+/// Parses a position: an offset, offsets by partition, a time, a duration back from now, "earliest", "latest", or the
+/// committed offsets of a group.
+fn position(
+    py: Python<'_>,
+    origin: &Origin<'_>,
+    topic: &str,
+    given: &Bound<'_, PyAny>,
+    what: &str,
+) -> PyResult<Position> {
+    if given.is_instance_of::<PyInt>() && !given.is_instance_of::<PyBool>() {
+        return given.extract().map(Position::Offset);
+    }
+    if let Ok(offsets) = given.cast::<PyDict>() {
+        let pairs = offsets.iter().map(|(index, offset)| Ok((index.extract::<i32>()?, offset.extract::<Offset>()?)));
+        return pairs.collect::<PyResult<BTreeMap<_, _>>>().map(Position::Offsets);
+    }
+    if let Ok(list) = given.cast::<PyList>() {
+        let offsets = list.iter().enumerate().map(|(index, offset)| Ok((index as i32, offset.extract::<Offset>()?)));
+        return offsets.collect::<PyResult<BTreeMap<_, _>>>().map(Position::Offsets);
+    }
+    let now = match origin {
+        Origin::Cluster(source) => source.now(),
+        Origin::Logs(..) | Origin::Store(..) => SystemClock::shared().now(),
+    };
+    if let Ok(text) = given.cast::<PyString>() {
+        match text.to_str()? {
+            "earliest" => return Ok(Position::Earliest),
+            "latest" => return Ok(Position::Latest),
+            text => {
+                if let Some(position) = Position::ago(text, now) {
+                    return Ok(position);
+                }
+            }
+        }
+    }
+    let datetime = py.import("datetime")?;
+    if given.is_instance(&datetime.getattr("timedelta")?)? {
+        let seconds: f64 = given.call_method0("total_seconds")?.extract()?;
+        return Ok(Position::Time(now - (seconds * 1000.0).round() as i64));
+    }
+    if given.is_instance(&py.import("strandline.scan")?.getattr("Committed")?)? {
+        let group: String = given.getattr("group_id")?.extract()?;
+        let Origin::Cluster(source) = origin else {
+            return Err(PyValueError::new_err(format!(
+                "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
+            )));
+        };
+        let admin = source.admin()?;
+        let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
+        let of_topic = committed.into_iter().filter(|(name, _)| name.topic == topic);
+        return Ok(Position::Offsets(of_topic.map(|(name, committed)| (name.partition, committed.offset)).collect()));
+    }
+    let is_date =
+        given.is_instance(&datetime.getattr("date")?)? && !given.is_instance(&datetime.getattr("datetime")?)?;
+    let moment = if is_date { given.call_method0("isoformat")? } else { given.clone() };
+    match convert::timestamp(&moment) {
+        Ok(timestamp) => Ok(Position::Time(timestamp)),
+        Err(_) => Err(PyValueError::new_err(format!(
+            "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
+             duration back from now ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
+            given.repr()?
+        ))),
+    }
+}
+
+/// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub(crate) struct NativeScan {
+    scan: Home<Scan>,
+    /// Whether the user left the layout of bytes to `auto`.
+    auto: bool,
+    /// How another process finds the topic.
+    place: Location,
+}
+
+impl NativeScan {
+    fn with(&self, scan: Scan) -> NativeScan {
+        NativeScan { scan: Home::new("scan", scan), auto: self.auto, place: self.place.clone() }
+    }
+
+    /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
+    fn laid_out(&self, views: bool) -> PyResult<Scan> {
+        let scan = self.scan.get()?;
+        if views || !self.auto {
+            return Ok(scan.clone());
+        }
+        scan.with_shape(Shape { binary: Binary::Large, ..scan.shape().clone() }).map_err(errors::scan)
+    }
+}
+
+#[pymethods]
+impl NativeScan {
+    /// The topic's name.
+    #[getter]
+    fn topic(&self) -> PyResult<&str> {
+        Ok(self.scan.get()?.topic())
+    }
+
+    /// The offsets to read: partition, first offset, and the offset after the last.
+    #[getter]
+    fn ranges(&self) -> PyResult<Vec<(i32, Offset, Offset)>> {
+        Ok(self.scan.get()?.ranges().iter().map(|range| (range.partition, range.start, range.end)).collect())
+    }
+
+    /// The columns: the name and the content of each.
+    #[getter]
+    fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
+        let shape = self.scan.get()?.shape();
+        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+    }
+
+    /// Return an Arrow schema in a capsule; with `views`, binary columns have view types unless the scan has another
+    /// layout.
+    fn schema<'py>(&self, py: Python<'py>, views: bool) -> PyResult<Bound<'py, PyCapsule>> {
+        let schema = FFI_ArrowSchema::try_from(self.laid_out(views)?.schema().as_ref());
+        let schema = schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?;
+        PyCapsule::new_with_value(py, schema, SCHEMA)
+    }
+
+    /// Return an Arrow stream in a capsule: the whole scan, in the types of `requested_schema` if it is given.
+    #[pyo3(signature = (requested_schema, views))]
+    fn stream<'py>(
+        &self,
+        py: Python<'py>,
+        requested_schema: Option<&Bound<'py, PyCapsule>>,
+        views: bool,
+    ) -> PyResult<Bound<'py, PyCapsule>> {
+        let scan = self.laid_out(views)?;
+        let reader = match requested_schema {
+            None => scan.reader(),
+            Some(capsule) => scan.reader_in(&imported(capsule)?).map_err(errors::scan)?,
+        };
+        let reader: Box<dyn RecordBatchReader + Send> = Box::new(Warning::new(&scan, reader));
+        PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(reader), STREAM)
+    }
+
+    /// Return the number of records, without decoding them.
+    fn count(&self, py: Python<'_>) -> PyResult<u64> {
+        let scan = self.scan.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || scan.count())?)?.map_err(errors::scan)
+    }
+
+    /// Return the same scan with only these of its columns, in this order.
+    fn select(&self, names: Vec<String>) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?;
+        let own = &scan.shape().columns;
+        let found = names.iter().map(|name| {
+            let column = own.iter().find(|(known, _)| known == name);
+            column.cloned().ok_or_else(|| {
+                let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
+                PyValueError::new_err(format!("there is no column {name:?}: the columns are {}", known.join(", ")))
+            })
+        });
+        let columns = found.collect::<PyResult<_>>()?;
+        Ok(self.with(scan.with_shape(scan.shape().clone().only(columns)).map_err(errors::scan)?))
+    }
+
+    /// Return the same scan with column types that fit every value; this reads all records.
+    fn widened(&self, py: Python<'_>) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.clone();
+        let widened = runtime::join(py, &mut runtime::apart(move || scan.widened())?)?;
+        Ok(self.with(widened.map_err(errors::scan)?))
+    }
+
+    /// Return the same scan with at most this many rows.
+    fn limit(&self, rows: u64) -> PyResult<NativeScan> {
+        Ok(self.with(self.scan.get()?.with_limit(rows)))
+    }
+
+    /// Return the same scan with only these offsets: partition, first offset, and the offset after the last.
+    fn within(&self, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<NativeScan> {
+        let range = |(partition, start, end)| strandline::arrow::PartitionRange { partition, start, end };
+        Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
+    }
+
+    /// Return the same scan from the first record at or after this timestamp (milliseconds since 1970).
+    fn since(&self, py: Python<'_>, timestamp: Timestamp) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.clone();
+        let since = runtime::join(py, &mut runtime::apart(move || scan.since(timestamp))?)?;
+        Ok(self.with(since.map_err(errors::scan)?))
+    }
+
+    /// Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
+    /// types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
+    /// inferred column, and `outgrown` is set.
+    #[pyo3(signature = (views, whole=false))]
+    fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
+        let scan = self.laid_out(views)?;
+        Ok(NativeBatches::new(&scan, if whole { scan.reader_of_all() } else { scan.reader() }))
+    }
+
+    /// Split the scan into up to `count` scans with about the same number of offsets each.
+    fn splits(&self, count: usize) -> PyResult<Vec<NativeScan>> {
+        let parts = self.scan.get()?.splits(count).map_err(errors::scan)?;
+        Ok(parts.into_iter().map(|scan| self.with(scan)).collect())
+    }
+
+    /// Return everything that another process needs for the same scan, as plain values.
+    fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        pickling::write(py, &self.place, self.scan.get()?, self.auto)
+    }
+
+    /// Restore a scan from the result of `state`.
+    #[staticmethod]
+    fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
+        let (scan, place, auto) = pickling::read(py, state)?;
+        Ok(NativeScan { scan: Home::new("scan", scan), auto, place })
+    }
+}
+
+/// Reads the schema in a capsule. The capsule keeps ownership.
+fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
+    let pointer = capsule.pointer_checked(Some(SCHEMA))?;
+    // SAFETY: a capsule of this name holds an ArrowSchema (Arrow's PyCapsule interface), which lives as long as the
+    // capsule does; it is read here and nothing of it is kept.
+    #[allow(unsafe_code)]
+    let schema = unsafe { pointer.cast::<FFI_ArrowSchema>().as_ref() };
+    Schema::try_from(schema).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
+}

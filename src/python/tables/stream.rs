@@ -1,0 +1,235 @@
+//! A followed topic: the arguments of `Topic.stream`, and the batches that it returns as records arrive.
+//!
+//! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arrow_schema::ffi::FFI_ArrowSchema;
+use parking_lot::Mutex;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyCapsule, PyList};
+use tokio::sync::{MutexGuard, Notify};
+
+use strandline::arrow::follow::{Follow, MAX_WAIT};
+use strandline::arrow::{Binary, ScanError, ScanParts, Shape};
+use strandline::client::consumer::Consumer;
+use strandline::config::Scope;
+
+use crate::runtime;
+use crate::runtime::{Close, Closing, Home, convert, errors, types};
+use crate::source::Source;
+use crate::tables::batches::NativeBatch;
+use crate::tables::capsules::SCHEMA;
+use crate::tables::origin::Origin;
+use crate::tables::scan::{Fixed, ScanArguments};
+use crate::tables::{batches, scan};
+
+/// How long a stream that is dropped or closed may take to leave its group.
+const CLOSE: Duration = Duration::from_secs(30);
+
+struct Inner {
+    follow: tokio::sync::Mutex<Follow>,
+    shape: Shape,
+    closed: AtomicBool,
+    /// Whether the reader closed it, rather than its cluster.
+    left: AtomicBool,
+    closing: Notify,
+    /// Fields without a column that a warning has already named.
+    warned: Mutex<BTreeSet<String>>,
+}
+
+impl Inner {
+    fn follow(&self) -> PyResult<MutexGuard<'_, Follow>> {
+        self.check_open()?;
+        self.follow
+            .try_lock()
+            .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
+    }
+
+    fn check_open(&self) -> PyResult<()> {
+        if self.closed.load(Ordering::Acquire) { Err(errors::closed("stream")) } else { Ok(()) }
+    }
+}
+
+impl Close for Inner {
+    fn close(self: Arc<Self>, within: Duration) -> Closing {
+        self.closed.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+        Box::pin(async move { self.follow.lock().await.close(within).await })
+    }
+}
+
+/// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
+pub(crate) struct Following<'a> {
+    pub(crate) max_wait: Option<f64>,
+    pub(crate) group_id: Option<&'a str>,
+    pub(crate) commit: bool,
+}
+
+/// Follows `topic` from the given start.
+pub(crate) fn make<'py>(
+    py: Python<'py>,
+    source: &Arc<Source>,
+    topic: &str,
+    given: ScanArguments<'_, 'py>,
+    following: &Following<'_>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let all = given.partitions.is_none();
+    let isolation = given.isolation.to_owned();
+    if let (false, Some(group)) = (all, following.group_id) {
+        let sentence = format!(
+            "partitions and group_id cannot be used together, because group {group:?} assigns the \
+                                partitions: leave out one of them"
+        );
+        return Err(PyValueError::new_err(sentence));
+    }
+    let max_wait = match following.max_wait {
+        None => MAX_WAIT,
+        Some(seconds) => Duration::try_from_secs_f64(seconds)
+            .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
+    };
+    let Fixed { scan, auto } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let mut parts: ScanParts = scan.parts();
+    if auto {
+        // The layout that pyarrow can process.
+        parts.shape.binary = Binary::Large;
+    }
+    // If retention has removed the next records, a member of a group resets its position; a stream without a group
+    // returns an error.
+    let reset = if following.group_id.is_some() { "earliest" } else { "none" };
+    let own = [
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", reset),
+        ("isolation.level", &isolation),
+        // Following a deleted topic must not create it again.
+        ("allow.auto.create.topics", "false"),
+    ];
+    // Without a group here, that of the client does not count.
+    let own: Vec<_> = own.into_iter().chain([("group.id", following.group_id.unwrap_or_default())]).collect();
+    let values = source.values(py, Scope::Consumer, None, None, &own)?;
+    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+    let shape = parts.shape.clone();
+    let follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    let inner = Arc::new(Inner {
+        follow: tokio::sync::Mutex::new(follow),
+        shape,
+        closed: AtomicBool::new(false),
+        left: AtomicBool::new(false),
+        closing: Notify::new(),
+        warned: Mutex::default(),
+    });
+    source.register(&inner)?;
+    let native = NativeStream {
+        inner: Home::new("stream", inner),
+        topic: topic.to_owned(),
+        group_id: following.group_id.map(ToOwned::to_owned),
+    };
+    py.import("strandline.stream")?.getattr("Stream")?.call1((native,))
+}
+
+/// A followed topic; the native part of `strandline.Stream`.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub(crate) struct NativeStream {
+    inner: Home<Arc<Inner>>,
+    topic: String,
+    group_id: Option<String>,
+}
+
+#[pymethods]
+impl NativeStream {
+    /// The topic's name.
+    #[getter]
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// The id of its consumer group.
+    #[getter]
+    fn group_id(&self) -> Option<&str> {
+        self.group_id.as_deref()
+    }
+
+    /// The columns: the name and the content of each.
+    #[getter]
+    fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
+        let shape = &self.inner.get()?.shape;
+        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+    }
+
+    /// Return an Arrow schema in a capsule.
+    fn schema<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
+        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.shape.schema().as_ref());
+        PyCapsule::new_with_value(py, schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?, SCHEMA)
+    }
+
+    /// Return the assigned partitions; `None` while another thread reads the stream.
+    fn assignment<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
+        let inner = self.inner.get()?;
+        let Ok(follow) = inner.follow.try_lock() else { return Ok(None) };
+        types::partitions(py, &follow.assignment()).map(Some)
+    }
+
+    /// Return the next rows; waits without limit or up to `timeout` seconds, and returns `None` on timeout.
+    #[pyo3(signature = (timeout))]
+    fn next(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<NativeBatch>> {
+        let timeout = convert::timeout(timeout)?;
+        let inner = self.inner.get()?;
+        let mut follow = inner.follow()?;
+        let next = async {
+            let closing = inner.closing.notified();
+            if inner.closed.load(Ordering::Acquire) {
+                return None;
+            }
+            tokio::select! {
+                next = follow.next(timeout) => Some(next),
+                () = closing => None,
+            }
+        };
+        match runtime::wait(py, next)? {
+            Some(next) => {
+                let next = next.map_err(errors::scan)?;
+                let known = &mut *inner.warned.lock();
+                let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
+                let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
+                known.extend(new.keys().cloned());
+                batches::warn(py, &self.topic, &new)?;
+                Ok(next.map(NativeBatch::new))
+            }
+            None => Err(errors::closed("stream")),
+        }
+    }
+
+    /// Commit the offsets of the returned rows.
+    fn commit(&self, py: Python<'_>) -> PyResult<()> {
+        let mut follow = self.inner.get()?.follow()?;
+        runtime::wait(py, follow.commit())?.map_err(errors::scan)
+    }
+
+    /// Leave the group and close all connections; a second call does nothing.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        inner.left.store(true, Ordering::Release);
+        runtime::wait(py, inner.clone().close(CLOSE))
+    }
+
+    /// Whether the reader closed it, and whether it is closed at all.
+    #[getter]
+    fn closed(&self) -> PyResult<(bool, bool)> {
+        let inner = self.inner.get()?;
+        Ok((inner.left.load(Ordering::Acquire), inner.closed.load(Ordering::Acquire)))
+    }
+}
+
+impl Drop for NativeStream {
+    fn drop(&mut self) {
+        if let Ok(inner) = self.inner.get()
+            && !inner.closed.load(Ordering::Acquire)
+        {
+            runtime::close_behind(inner.clone(), CLOSE);
+        }
+    }
+}
