@@ -24,13 +24,15 @@ def interrupted(script: str) -> tuple[int, str]:
     command: Sequence[str] = [sys.executable, "-u", "-c", textwrap.dedent(script)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
-        first = process.stdout.readline()
+        first = next((line for line in process.stdout if not line.startswith("no connection to")), "")
         process.send_signal(signal.SIGINT)
         try:
             rest, _ = process.communicate(timeout=30)
         finally:
             process.kill()
-    return process.returncode, first + rest
+    # A client that reaches no broker warns of it after a while, which a slow machine reaches before it exits.
+    lines = (first + rest).splitlines(keepends=True)
+    return process.returncode, "".join(line for line in lines if not line.startswith("no connection to"))
 
 
 PREPARE = """

@@ -94,10 +94,10 @@ class Page:
         self.find(label, "select").find_element(By.XPATH, f"option[. = '{option}']").click()
 
     def rows(self, table: str) -> list[list[str]]:
-        """Return the texts of the cells of a table."""
+        """Wait until a table has rows, which are loaded after the text around it, and return their cells."""
         script = """
             const rows = document.querySelector(`table[aria-label="${arguments[0]}"] tbody`)?.rows ?? [];
             return [...rows].map((row) => [...row.cells].map((cell) => cell.innerText.trim()))
         """
-        rows: list[list[str]] = self.browser.execute_script(script, table)
+        rows: list[list[str]] = self.until(f"a row of {table}", lambda: self.browser.execute_script(script, table))
         return rows
