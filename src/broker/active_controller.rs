@@ -159,7 +159,7 @@ impl ActiveController {
     /// broker of an earlier release reports `None`.
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<LogEnd>>) {
         let (now, known) = (self.node.socket_clock.monotonic(), self.log_ends.clone());
-        known.lock().report(broker, ends.as_deref().unwrap_or_default(), now);
+        self.metadata.read(|image| known.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
         let patience = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let elect = move |image: &Image| match ends {
             Some(_) => known.lock().elect(image, broker.0, patience, now),

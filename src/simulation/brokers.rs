@@ -220,7 +220,7 @@ impl World {
             return;
         }
         let ends: Vec<_> = plan::leaderless(&up.image, id).iter().map(|it| up.manager.log_end(it)).collect();
-        self.controllers.log_ends.report((id, epoch), &ends, now);
+        self.controllers.log_ends.report(&self.controllers.image, (id, epoch), &ends, now);
         let (image, patience) = (&self.controllers.image, self.patience());
         let records = match self.wrong {
             Wrong::ElectsTheLastLeader => plan::elect_last_leader(image, id),

@@ -7,6 +7,7 @@
 //! ```text
 //! all replicas have reported                the longest log leads: by the epoch of its last record, then by its end
 //! the last leader has, and kept its disk    the others get some time, and then the longest reported log leads
+//!                                           (if its own log is empty, only once a majority has reported)
 //! otherwise                                 the partition waits, until an operator requests an unclean election
 //! ```
 //! Apache Kafka elects the last leader, even with an empty disk. The reports are not stored, because a new controller
@@ -90,8 +91,8 @@ pub fn leaderless(image: &Image, id: NodeId) -> Vec<Leaderless> {
 #[derive(Debug)]
 struct Report {
     broker_epoch: i64,
-    /// Each log end, with the time of its first report.
-    ends: HashMap<(Uuid, usize), (LogEnd, Duration)>,
+    /// Each log end, with the time since which it has waited for the other replicas.
+    ends: HashMap<(Uuid, usize), (LogEnd, Option<Duration>)>,
 }
 
 /// The log ends that the brokers have reported to the active controller.
@@ -101,13 +102,16 @@ pub struct LogEnds {
 }
 
 impl LogEnds {
-    /// Replaces the report of a broker.
-    pub fn report(&mut self, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
+    /// Replaces the report of a broker. A wait begins only when the partition needs recovery: until then an eligible
+    /// replica is missing, which has no time to report if it returns uncleanly and the wait is over already.
+    pub fn report(&mut self, image: &Image, (id, broker_epoch): (NodeId, i64), ends: &[LogEnd], now: Duration) {
         let before = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
         let ends = ends.iter().filter_map(|end| {
             let key = (end.topic_id, usize::try_from(end.partition).ok()?);
             let known = before.as_ref().and_then(|report| report.ends.get(&key));
-            Some((key, (*end, known.filter(|(known, _)| known == end).map_or(now, |(_, since)| *since))))
+            let since = known.filter(|(known, _)| known == end).and_then(|(_, since)| *since);
+            let waits = image.topic_by_id(key.0)?.partitions.get(key.1)?.needs_recovery();
+            Some((key, (*end, waits.then(|| since.unwrap_or(now)))))
         });
         self.reports.insert(id, Report { broker_epoch, ends: ends.collect() });
     }
@@ -119,12 +123,14 @@ impl LogEnds {
         let elected = reported.filter_map(|(topic_id, index)| {
             let topic = image.topic_by_id(*topic_id)?;
             let partition = topic.partitions.get(*index).filter(|partition| partition.needs_recovery())?;
-            let since = |node: &NodeId| {
-                let (end, since) = self.end_of(image, *node, topic, *index)?;
-                (!end.is_estimate).then_some(since)
+            let report = |node: &NodeId| self.end_of(image, *node, topic, *index).filter(|(end, _)| !end.is_estimate);
+            let (reports, replicas) = (partition.replicas.iter().filter_map(report).count(), partition.replicas.len());
+            // A partition without records has no folder, so a broker cannot notice that it has lost one.
+            let has_waited = |(end, since): (LogEnd, Option<Duration>)| {
+                since.is_some_and(|since| now >= since + patience) && (end.offset > 0 || 2 * reports > replicas)
             };
-            let has_waited = partition.last_known_eligible.iter().filter_map(since).any(|at| now >= at + patience);
-            let is_complete = has_waited || partition.replicas.iter().all(|node| since(node).is_some());
+            let is_complete =
+                reports == replicas || partition.last_known_eligible.iter().filter_map(report).any(has_waited);
             elect(image, topic, *index, self.longest(image, topic, *index).filter(|_| is_complete)?)
         });
         elected.collect()
@@ -139,8 +145,14 @@ impl LogEnds {
         ends.reduce(|best, next| if next.1.is_after(&best.1) { next } else { best }).map(|(id, _)| id)
     }
 
-    /// Returns the log end of an available replica and when it was first reported, if the report is current.
-    fn end_of(&self, image: &Image, id: NodeId, topic: &TopicImage, index: usize) -> Option<(LogEnd, Duration)> {
+    /// Returns the log end of an available replica and since when it waits, if the report is current.
+    fn end_of(
+        &self,
+        image: &Image,
+        id: NodeId,
+        topic: &TopicImage,
+        index: usize,
+    ) -> Option<(LogEnd, Option<Duration>)> {
         let (broker, report) = (image.broker(id)?, self.reports.get(&id)?);
         let (end, since) = *report.ends.get(&(topic.id, index))?;
         let is_current = end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
@@ -190,7 +202,7 @@ mod tests {
         unfence(image, id);
         let Leaderless { topic_id, leader_epoch, .. } = leaderless(image, id).remove(0);
         let end = LogEnd { topic_id, partition: 0, leader_epoch, last_epoch: end.0, offset: end.1, is_estimate: false };
-        ends.report((id, image.broker(id).unwrap().epoch), &[end], now);
+        ends.report(image, (id, image.broker(id).unwrap().epoch), &[end], now);
         let records = ends.elect(image, id, PATIENCE, now);
         apply(image, records);
         image.partition("t", 0).unwrap().leader
@@ -218,6 +230,31 @@ mod tests {
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), PATIENCE + PATIENCE / 2), NO_LEADER);
         assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 2 * PATIENCE), 1);
+    }
+
+    #[test]
+    fn a_last_leader_with_an_empty_log_does_not_lead_by_its_own_report() {
+        let (mut image, mut ends) = (after_power_loss(true, false), LogEnds::default());
+        for now in [Duration::ZERO, 100 * PATIENCE] {
+            assert_eq!(report(&mut image, &mut ends, 3, (-1, 0), now), NO_LEADER);
+        }
+        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), 2);
+    }
+
+    #[test]
+    fn the_wait_begins_when_the_last_eligible_replica_returns_uncleanly() {
+        let (mut image, mut ends) = (cluster(&[&[3, 1, 2]]), LogEnds::default());
+        keep(&mut image);
+        [1, 2].into_iter().for_each(|id| fence(&mut image, id));
+        restart(&mut image, 3, false);
+        assert_eq!(image.partition("t", 0).unwrap().eligible, [2]);
+        for now in [Duration::ZERO, 100 * PATIENCE] {
+            assert_eq!(report(&mut image, &mut ends, 3, (4, 90), now), NO_LEADER);
+        }
+        restart(&mut image, 2, false);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 100 * PATIENCE), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 2, (4, 100), 100 * PATIENCE), NO_LEADER);
+        assert_eq!(report(&mut image, &mut ends, 3, (4, 90), 101 * PATIENCE), 2);
     }
 
     #[test]
