@@ -6,6 +6,7 @@
 //! the [`shutdown`] signal. Two of the three traits for access to the outside are defined here, so that a simulator or a
 //! test can replace them. Nothing here depends on brokers, logs or messages.
 
+pub mod blocking;
 pub mod buffer;
 pub mod clock;
 pub mod datetime;

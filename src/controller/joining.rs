@@ -194,7 +194,7 @@ pub(super) async fn join(core: Arc<Core>) {
                         tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
                         // Log each problem once, because it may persist for long.
                         if is_lasting && problem != logged {
-                            tracing::warn!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
+                            tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                             logged = problem;
                         }
                         (next, rest) = (Next::InTurn, (rest * 2).min(REST.1));

@@ -62,6 +62,7 @@ use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
+use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::shutdown::Shutdown;
@@ -142,7 +143,7 @@ impl Controller {
     ) -> Result<Arc<Controller>, ControllerError> {
         let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } = options;
         let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
-        let (journal, mut restored) = storage::in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
+        let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
         let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
         let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
         let given = std::mem::take(&mut restored.given);

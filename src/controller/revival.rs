@@ -11,12 +11,13 @@
 use std::sync::Arc;
 
 use openraft::{Config, ServerState};
+use strandline_common::blocking::in_place;
 use strandline_common::ids::NodeId;
 
 use super::error::ControllerError;
 use super::network::{Peers, Ways};
 use super::state_machine::{AppliedState, StateMachine};
-use super::storage::{self, LogStore, Store};
+use super::storage::{LogStore, Store};
 use super::types::Raft;
 use super::{Core, ended};
 
@@ -29,7 +30,7 @@ pub(super) async fn raise(
     state: &Arc<AppliedState>,
 ) -> Result<Raft, ControllerError> {
     if store.durable {
-        let synced = storage::in_place(|| store.journal.lock().sync(store.clock.now()));
+        let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
         synced.inspect_err(|error| drop(store.failed(error)))?;
     }
     let machine = StateMachine { state: state.clone(), store: store.clone() };
@@ -46,7 +47,7 @@ impl Core {
         // If a task panicked, this was already logged.
         let _ = self.raft().shutdown().await;
         *self.store.failure.lock() = None;
-        storage::in_place(|| self.store.journal.lock().mend(self.store.clock.now())).inspect_err(|error| {
+        in_place(|| self.store.journal.lock().mend(self.store.clock.now())).inspect_err(|error| {
             self.store.failed(error);
         })?;
         let raft = raise(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;

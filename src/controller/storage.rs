@@ -25,14 +25,6 @@ use super::vote;
 /// How many bytes of entries are sent at once.
 const SENT_AT_ONCE: usize = 1 << 20;
 
-/// Runs a disk operation on the current thread. Other tasks continue if the runtime has more threads.
-pub(super) fn in_place<T>(job: impl FnOnce() -> T) -> T {
-    match Handle::current().runtime_flavor() {
-        RuntimeFlavor::CurrentThread => job(),
-        _ => tokio::task::block_in_place(job),
-    }
-}
-
 /// The journal, shared by openraft's log storage and state machine.
 #[derive(Debug)]
 pub(super) struct Store {

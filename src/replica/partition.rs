@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_common::metrics::traffic::{Flow, Traffic};
 use strandline_log::producer_state::ProducerEntry;
@@ -70,7 +70,7 @@ pub struct Partition {
     pub(super) id: TopicPartition,
     topic_id: Uuid,
     pub(super) local: NodeId,
-    pub(super) inner: Mutex<Inner>,
+    pub(super) inner: DiskMutex<Inner>,
     pub(super) reader: LogReader,
     /// These are set under the lock, and read without it.
     leader: AtomicI32,
@@ -105,7 +105,7 @@ impl Partition {
             topic_id: spec.topic_id,
             local: spec.local,
             reader: log.reader(),
-            inner: Mutex::new(Inner { log, role: Role::Following, led: 0 }),
+            inner: DiskMutex::new(Inner { log, role: Role::Following, led: 0 }),
             leader: AtomicI32::new(-1),
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),

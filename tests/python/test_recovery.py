@@ -1,11 +1,12 @@
 """Three brokers keep their records and go on: after restarts, lost and slow disks, and links that fail one way."""
 
+import os
 import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import confluent_kafka
@@ -22,7 +23,11 @@ NOT_ENOUGH_REPLICAS = 19
 SLOW_SYNCS = """
 #include <sys/syscall.h>
 #include <unistd.h>
-static int slowly(long call, int file) { if (access(SWITCH, F_OK) == 0) usleep(200000); return syscall(call, file); }
+static int slowly(long call, int file) {
+    if (access(SWITCH, F_OK) == 0) usleep(200000);
+    while (access(SWITCH "/.", F_OK) == 0) usleep(10000);
+    return syscall(call, file);
+}
 int fsync(int file) { return slowly(SYS_fsync, file); }
 int fdatasync(int file) { return slowly(SYS_fdatasync, file); }
 """
@@ -175,14 +180,39 @@ def test_the_cluster_goes_on_if_nothing_reaches_its_controller(tmp_path: Path) -
             cluster.network.heal()
 
 
-@pytest.mark.skipif(shutil.which("cc") is None, reason="the slow disk needs a C compiler")
-def test_a_controller_is_replaced_although_each_sync_takes_200_ms(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a path: while it exists, each sync of broker processes takes 200 ms. While it is a folder, they hang."""
+    if shutil.which("cc") is None:
+        pytest.skip("the slow disk needs a C compiler")
     switch, library = tmp_path / "slow", tmp_path / "slow.so"
     command = ["cc", "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-x", "c", "-", "-o", str(library)]
     subprocess.run(command, input=SLOW_SYNCS, text=True, check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))
+    return switch
+
+
+def test_a_broker_answers_while_more_appends_wait_for_syncs_than_it_has_threads(tmp_path: Path, switch: Path) -> None:
+    count = 2 * (os.cpu_count() or 1)
+    with sl.Cluster(tmp_path / "data", isolation="process") as cluster, ExitStack() as stack:
+        cluster.create_topic("synced", partitions=count, flush_messages=1)
+        producers = [stack.enter_context(cluster.producer(linger_ms=0)) for _ in range(count)]
+        for index, producer in enumerate([*producers, stack.enter_context(cluster.producer())]):
+            producer.send("synced", "first", partition=index % count).result()
+        logs = [tmp_path / "data" / f"synced-{index}" / f"{0:020}.log" for index in range(count)]
+        switch.mkdir()
+        try:
+            for index, producer in enumerate(producers):
+                producer.send("synced", "waiting", partition=index)
+            until("each append waits for its sync", lambda: all(b"waiting" in log.read_bytes() for log in logs))
+            assert (
+                "synced" in AdminClient({"bootstrap.servers": cluster.bootstrap_servers}).list_topics(timeout=20).topics
+            )
+        finally:
+            switch.rmdir()
+
+
+def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path, switch: Path) -> None:
     with processes(tmp_path / "data") as cluster:
         cluster.create_topic("three", partitions=3, replication_factor=3)
         cluster.wait_healthy()

@@ -11,10 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType};
+use strandline_common::blocking::in_place;
 
 use super::map::FileMap;
 use super::writeback::Writeback;
-use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text, with_suffix};
+use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text};
 
 /// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
 const MOST_PARTS: usize = 1024;
@@ -130,7 +131,7 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(dir)?.sync_all()
+        in_place(|| fs::File::open(dir)?.sync_all())
     }
 
     fn volume(&self, dir: &Path) -> io::Result<Volume> {
@@ -171,7 +172,7 @@ const MOST_OF_FREE_SPACE: u64 = 8;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn reserve(path: &Path, len: u64) {
-    let beside = with_suffix(path, ".tmp");
+    let beside = super::with_suffix(path, ".tmp");
     let make = || {
         let free = RealFs.volume(path.parent().unwrap_or(Path::new(".")))?.usable;
         if len > free / MOST_OF_FREE_SPACE {
@@ -205,12 +206,12 @@ impl FileLock for RealLock {
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn sync_volume(&self) -> io::Result<()> {
         // The kernel reports write errors since a file was opened. This file is open as long as the broker runs.
-        Ok(rustix::fs::syncfs(&self.file)?)
+        Ok(in_place(|| rustix::fs::syncfs(&self.file))?)
     }
 
     #[cfg(any(not(target_os = "linux"), feature = "portable"))]
     fn sync_volume(&self) -> io::Result<()> {
-        sync_all(&self.dir)
+        in_place(|| sync_all(&self.dir))
     }
 }
 
@@ -281,7 +282,7 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        in_place(|| self.file.sync_data())
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
