@@ -9,8 +9,12 @@ from __future__ import annotations
 import gc
 import sys
 import threading
-from types import CoroutineType, FrameType
-from typing import Any
+from contextlib import suppress
+from types import CodeType, CoroutineType, FrameType
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
 
 # `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
 _GENERATORS = 0x20 | 0x200
@@ -63,11 +67,31 @@ def _works_on(holder: Any, job: object) -> bool:
             return False
         code = frame.f_code
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-        return any(frame.f_locals.get(name) is job for name in parameters)
+        is_argument = any(frame.f_locals.get(name) is job for name in parameters)
+        return is_argument and not _is_heartbeat(code, frame.f_locals.values())
     if issubclass(kind, threading.Thread):
         arguments = [*getattr(holder, "_args", ()), *getattr(holder, "_kwargs", {}).values()]
-        return holder.is_alive() and any(argument is job for argument in arguments)
+        target = getattr(holder, "_target", None)
+        if not holder.is_alive() or not any(argument is job for argument in arguments):
+            return False
+        return not _is_heartbeat(getattr(target, "__code__", None), [*arguments, *_variables(target)])
     return kind.__name__ == "_WorkItem" and not holder.future.done()
+
+
+def _is_heartbeat(code: CodeType | None, values: Iterable[object]) -> bool:
+    """Return whether a call only accompanies the job: it renews the lock, or one of its events is set to end it."""
+    events = [value for value in values if type(value).__module__ in ("threading", "asyncio.locks")]
+    renews = code is not None and "renew" in code.co_names
+    return renews or any(event.is_set() for event in events if hasattr(event, "is_set"))
+
+
+def _variables(function: Any) -> Iterator[object]:
+    """Yield the values of a function's closure, and of the globals that it names."""
+    for cell in getattr(function, "__closure__", None) or ():
+        with suppress(ValueError):
+            yield cell.cell_contents
+    if hasattr(function, "__code__"):
+        yield from map(function.__globals__.get, function.__code__.co_names)
 
 
 def _is_cancelled(coroutine: object) -> bool:

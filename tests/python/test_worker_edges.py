@@ -269,3 +269,28 @@ def test_a_seek_repeats_what_was_done_out_of_order(cluster: sl.Cluster, topic: s
             consumer.subscribe([topic.name], on_assign=consumer.seek_to_beginning)
         consumer.process(lambda message: seen.append(message.offset))
     assert seen == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("kind", ["renews", "stopped"])
+def test_a_loop_may_have_a_heartbeat_thread(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+    fill(cluster, topic, 3)
+    release, stop = threading.Semaphore(0), threading.Event()
+
+    def renews(job: sl.Job) -> None:
+        while not release.acquire(timeout=WAIT):
+            job.renew()
+
+    def stopped(_job: sl.Job) -> None:
+        stop.wait()
+        release.acquire()
+
+    done = []
+    with cluster.queue(topic.name, group_id=topic.name) as queue:
+        for job in queue:
+            threading.Thread(target={"renews": renews, "stopped": stopped}[kind], args=(job,), daemon=True).start()
+            done.append(job.value)
+            stop.set()
+            if len(done) == 3:
+                break
+    release.release(3)
+    assert sorted(done) == [b"0", b"1", b"2"]
