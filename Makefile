@@ -19,6 +19,7 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 
 VENV := .venv
 BIN := $(VENV)/bin
+BUILDER := $(VENV)/.builder
 TOOLS := $(VENV)/.tools
 INSTALLED := $(VENV)/.installed
 DEMO := $(VENV)/.demo
@@ -38,30 +39,34 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # How many tests at once, most of which wait for something; each job has an Apache Kafka of its own.
 JOBS ?= 3
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/python -m pytest --durations 20 tests/python tests/peers
-SIDE_BY_SIDE = $(PYTEST) -m 'not alone' --numprocesses $(JOBS) --dist loadfile
+SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' --numprocesses $(JOBS) --dist loadfile
 
-.PHONY: help demo test test-rust test-python soak verify verify-here verify-macos fix bench bench-micro wheels macos peers engines kcat franz-go chromium fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels macos peers engines kcat franz-go chromium fuzz corpus notebooks pictures clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 demo: $(DEMO) ## send a year of flights through three brokers, of which one is killed half way
+	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
 	$(BIN)/strandline demo --brokers 3
 
 # The tests in Python mostly wait, so the Rust code's tests are compiled meanwhile, with what they leave of the cores.
-test: $(DEMO) peers engines chromium ## run all tests, including the comparison with Apache Kafka
+test: $(TOOLS) $(DEMO) peers engines chromium ## run all tests, including the comparison with Apache Kafka
 	nice -n 19 cargo test $(LOCKED) $(ALL) --no-run & compiler=$$!; \
 	$(SIDE_BY_SIDE) || { kill $$compiler; exit 1; }; \
 	wait $$compiler
-	$(PYTEST) -m alone
-	$(MAKE) --no-print-directory test-rust
+	$(PYTEST) -m 'alone and not long'
+	$(MAKE) --no-print-directory test-rust test-portable
 
 test-rust: ## run the tests of the Rust code
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS-4} cargo test $(LOCKED) $(ALL)
 
-test-python: $(DEMO) peers engines chromium ## run the tests of the Python package, and the comparison with Apache Kafka
+test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
+	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable
+
+test-python: $(TOOLS) $(DEMO) peers engines chromium ## run the tests of the Python package, and the comparison with Apache Kafka
 	$(SIDE_BY_SIDE)
-	$(PYTEST) -m alone
+	$(PYTEST) -m 'alone and not long'
 
 # The commit of the last release, and how many times as many seeds and cases run as in `make test`.
 RELEASE := 3e5a7ba
@@ -72,10 +77,10 @@ TIMES ?= 5
 soak: export STRANDLINE_SOAK = 1
 soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
 soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
-soak: $(DEMO) peers engines $(RELEASED)/.complete ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
+soak: $(TOOLS) $(DEMO) peers engines $(RELEASED)/.complete doc macos ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
-	$(PYTEST) -m soak --timeout 3000; \
+	$(PYTEST) -m 'soak or long' --timeout 3000; \
 	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust; \
 	wait $$churn
 
@@ -85,23 +90,16 @@ $(RELEASED)/.complete:
 	cd $(RELEASED) && CARGO_TARGET_DIR=target cargo build --locked $(ALL) --bin strandline
 	touch $@
 
-# A compiler uses one core at times, so two jobs at once take less time than one after the other. Cargo gets
-# no MAKEFLAGS, because it warns of a jobserver that it cannot reach.
-verify: $(TOOLS) ## check the format, lints, documentation and Python types, and that all code compiles for macOS
+verify: $(TOOLS) $(INSTALLED) ## check the format, lints and Python types
 	cargo fmt --check
 	rustfmt --edition 2024 --check $(API_FILES)
 	$(BIN)/ruff format --check $(PY)
 	$(BIN)/ruff check $(PY)
-	$(MAKE) --no-print-directory --jobs 2 --output-sync verify-here verify-macos
-
-verify-here: $(INSTALLED)
-	MAKEFLAGS= PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
-	MAKEFLAGS= RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
+	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline
-	MAKEFLAGS= cargo test $(LOCKED) $(ALL) --test it layers::
 
-verify-macos: $(TOOLS)
-	if tests/wheels/with_rust_for.sh $(APPLE) true; then $(MAKE) --no-print-directory macos; else echo "verify: not checked for macOS"; fi
+doc: $(BUILDER) ## build the documentation of the crates, and check its links
+	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
 
 fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	cargo fmt
@@ -133,7 +131,7 @@ wheels: $(CROSS) ## build the wheels for Linux on x86-64 and ARM64 that work wit
 	tests/wheels/try_arm.sh dist/strandline-*_aarch64.whl
 
 macos: $(CROSS) ## check that all code compiles for macOS
-	MAKEFLAGS= CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
+	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
 
 peers: kcat franz-go ## install the programs that the broker is compared with
 	@if ! command -v java >/dev/null || ! command -v mvn >/dev/null; then \
@@ -179,20 +177,24 @@ fuzz: ## fuzz each parser, for FUZZ_SECONDS (30) per target
 corpus: ## write the seeds of the fuzz targets again
 	STRANDLINE_CORPUS=write cargo test $(LOCKED) $(ALL) --test it fuzz_corpus
 
-notebooks: $(DEMO) ## run the notebooks, and store the output of their cells
+notebooks: $(TOOLS) $(DEMO) ## run the notebooks, and store the output of their cells
 	$(BIN)/python -m pip install -q --group notebooks
 	$(BIN)/python tests/python/write_notebooks.py
 
-pictures: $(DEMO) chromium ## take the pictures of the console in docs/pictures
+pictures: $(TOOLS) $(DEMO) chromium ## take the pictures of the console in docs/pictures
 	PYTHONPATH=tests/peers $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created
 	rm -rf $(VENV) .peers dist $(CARGO_TARGET_DIR)
 
-# The tools of the group `dev`, in the versions from pyproject.toml.
-$(TOOLS): pyproject.toml
+# What builds the wheel, and the tools of the tests, in the versions from pyproject.toml.
+$(BUILDER): pyproject.toml
 	[ -x $(BIN)/python ] || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install -q 'pip>=25.1'
+	$(BIN)/python -m pip install -q --group build
+	touch $@
+
+$(TOOLS): $(BUILDER)
 	$(BIN)/python -m pip install -q --group dev
 	touch $@
 
@@ -202,9 +204,9 @@ $(CROSS): $(TOOLS)
 
 # The wheel, installed as a user would install it. Built without optimization, it shares dependencies with the tests of
 # the Rust code.
-$(INSTALLED): $(TOOLS) $(RUST) $(PACKAGE)
+$(INSTALLED): $(BUILDER) $(RUST) $(PACKAGE)
 	rm -f $(CARGO_TARGET_DIR)/wheels/strandline-*.whl
-	MAKEFLAGS= $(BIN)/maturin build $(LOCKED) --profile dev --features test-util --interpreter $(BIN)/python
+	$(BIN)/maturin build $(LOCKED) --profile dev --features test-util --interpreter $(BIN)/python
 	$(BIN)/python -m pip install -q --force-reinstall --no-deps $(CARGO_TARGET_DIR)/wheels/strandline-*.whl
 	touch $@
 
