@@ -15,6 +15,7 @@ mod parts;
 mod permissions;
 mod refusals;
 mod share_requests;
+mod share_states;
 mod throttled;
 
 use std::sync::Arc;

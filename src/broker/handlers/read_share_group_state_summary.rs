@@ -5,13 +5,11 @@
 //!
 //! A partition without a state has the start offset -1, and no error.
 
-use futures_util::future::join_all;
-use strandline_coordinator::share::ShareKey;
-use strandline_protocol::Str;
 use strandline_protocol::messages::read_share_group_state_summary::{
     PartitionResult, ReadShareGroupStateSummaryRequest, ReadShareGroupStateSummaryResponse, ReadStateSummaryResult,
 };
 
+use super::share_states::each_partition;
 use super::{Context, Outcome};
 use crate::coordinators::ShareStates;
 
@@ -20,28 +18,15 @@ pub(super) async fn handle(
     _context: &Context,
     request: ReadShareGroupStateSummaryRequest,
 ) -> Outcome<ReadShareGroupStateSummaryResponse> {
-    let group_id = &request.group_id;
-    let results = request.topics.into_iter().map(|topic| async move {
-        let topic_id = topic.topic_id;
-        let partitions = topic.partitions.into_iter().map(|data| async move {
-            let partition = data.partition;
-            let key = ShareKey { group_id: group_id.to_string(), topic_id, partition };
-            match states.summary_here(&key).await {
-                Ok(state) => PartitionResult {
-                    partition,
-                    state_epoch: state.state_epoch,
-                    leader_epoch: state.leader_epoch,
-                    start_offset: state.start,
-                    delivery_complete_count: state.done,
-                    ..Default::default()
-                },
-                Err(error_code) => {
-                    let error_message = Some(Str::from(error_code.message()));
-                    PartitionResult { partition, error_code, error_message, ..Default::default() }
-                }
-            }
-        });
-        ReadStateSummaryResult { topic_id, partitions: join_all(partitions).await }
+    let results = each_partition!(request, ReadStateSummaryResult, |key, data| {
+        let state = states.summary_here(&key).await?;
+        Ok(PartitionResult {
+            state_epoch: state.state_epoch,
+            leader_epoch: state.leader_epoch,
+            start_offset: state.start,
+            delivery_complete_count: state.done,
+            ..Default::default()
+        })
     });
-    Outcome::Reply(ReadShareGroupStateSummaryResponse { results: join_all(results).await })
+    Outcome::Reply(ReadShareGroupStateSummaryResponse { results })
 }

@@ -5,6 +5,7 @@
 pub mod admin;
 pub mod classic;
 pub mod consumer;
+mod encoding;
 pub(crate) mod kind;
 pub mod offsets;
 pub(crate) mod pending;

@@ -14,23 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use strandline_common::ids::{Timestamp, Uuid};
-use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
+use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::Partitions;
 use crate::groups::classic::member::Protocol;
+use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// The key of records that exist once for each group.
-    GroupKey (versions 0) {
-        group: Str,
-    }
-
-    /// The key of records that exist for each member or expression.
-    PartKey (versions 0) {
-        group: Str,
-        part: Str,
-    }
-
     /// A group.
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
@@ -60,12 +50,6 @@ message! {
     ClassicProtocolValue {
         name: Str,
         metadata: Bytes,
-    }
-
-    /// The epoch of the target assignment.
-    TargetValue (versions 0, flexible 0+) {
-        assignment_epoch: i32,
-        assignment_timestamp: i64 [0+] tag 0 ignorable,
     }
 
     /// A member's target assignment.
@@ -253,19 +237,14 @@ pub(crate) fn encode(
     record: &ConsumerRecord,
     codes: StateCodes,
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let group = || GroupKey { group: group_id.into() }.to_bytes(0);
-    let part = |part: &str| PartKey { group: group_id.into(), part: part.into() }.to_bytes(0);
+    let (group, part) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
         ConsumerRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
             (GROUP, group()?, bytes_of(value)?)
         }
         ConsumerRecord::Member(member, value) => (MEMBER, part(member)?, bytes_of(value.as_ref().map(member_value))?),
-        ConsumerRecord::Target(value) => {
-            let value = value
-                .map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp });
-            (TARGET, group()?, bytes_of(value)?)
-        }
+        ConsumerRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
         ConsumerRecord::TargetMember(member, value) => {
             let topic = |(id, partitions): (&Uuid, &BTreeSet<i32>)| TargetPartitions {
                 topic_id: *id,
@@ -302,24 +281,13 @@ pub(crate) fn decode(
     key: Bytes,
     value: Option<Bytes>,
 ) -> Result<Option<(String, ConsumerRecord)>, DecodeError> {
-    if matches!(kind, GROUP | TARGET) {
-        let group = GroupKey::from_bytes(key, 0)?.group.into();
-        let record = match kind {
-            GROUP => {
-                ConsumerRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
-            }
-            _ => ConsumerRecord::Target(
-                value_of::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)),
-            ),
-        };
-        return Ok(Some((group, record)));
-    }
     if !is_consumer_key(kind) {
         return Ok(None);
     }
-    let PartKey { group, part } = PartKey::from_bytes(key, 0)?;
-    let part = String::from(part);
+    let (group_id, part) = ids_of(key, !matches!(kind, GROUP | TARGET))?;
     let record = match kind {
+        GROUP => ConsumerRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash))),
+        TARGET => ConsumerRecord::Target(target_of(value)?),
         MEMBER => ConsumerRecord::Member(part, value_of::<MemberValue>(value)?.map(subscription)),
         TARGET_MEMBER => {
             let topics = value_of::<TargetMemberValue>(value)?.map(|value| {
@@ -346,17 +314,7 @@ pub(crate) fn decode(
             ConsumerRecord::Expression(part, matches)
         }
     };
-    Ok(Some((group.into(), record)))
-}
-
-/// Returns a record's value as bytes.
-pub(crate) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
-    value.map(|value| value.to_bytes_with_version(0)).transpose()
-}
-
-/// Decodes a record's value.
-pub(crate) fn value_of<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
-    Ok(value.map(M::from_bytes_with_version).transpose()?.map(|(_, value)| value))
+    Ok(Some((group_id, record)))
 }
 
 fn member_value(value: &Subscription) -> MemberValue {

@@ -14,23 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use strandline_common::ids::{Timestamp, Uuid};
-use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
+use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use crate::groups::consumer::Partitions;
-use crate::groups::consumer::records::{bytes_of, value_of};
+use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// The key of records that exist once for each group.
-    GroupKey (versions 0) {
-        group_id: Str,
-    }
-
-    /// The key of records that exist for each member.
-    MemberKey (versions 0) {
-        group_id: Str,
-        member_id: Str,
-    }
-
     /// A member.
     MemberValue (versions 0, flexible 0+) {
         rack_id: Option<Str>,
@@ -43,12 +32,6 @@ message! {
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
         metadata_hash: i64,
-    }
-
-    /// The epoch of the target assignment.
-    TargetValue (versions 0, flexible 0+) {
-        assignment_epoch: i32,
-        assignment_timestamp: i64 [0+] tag 0 ignorable,
     }
 
     /// A member's target assignment.
@@ -173,8 +156,7 @@ impl ShareRecord {
 
 /// Returns the type and the bytes of a record's key, and its value.
 pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let group = || GroupKey { group_id: group_id.into() }.to_bytes(0);
-    let member = |member: &str| MemberKey { group_id: group_id.into(), member_id: member.into() }.to_bytes(0);
+    let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
         ShareRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
@@ -189,11 +171,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareRecord) -> Result<(i16, Bytes
             });
             (MEMBER, member(id)?, bytes_of(value)?)
         }
-        ShareRecord::Target(value) => {
-            let value = value
-                .map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp });
-            (TARGET, group()?, bytes_of(value)?)
-        }
+        ShareRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
         ShareRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue { topic_partitions: by_topic(value) });
             (TARGET_MEMBER, member(id)?, bytes_of(value)?)
@@ -237,18 +215,10 @@ pub(crate) fn decode(
     if !of_member && !matches!(kind, GROUP | TARGET | STATES) {
         return Ok(None);
     }
-    let (group_id, id) = match of_member {
-        true => {
-            let MemberKey { group_id, member_id } = MemberKey::from_bytes(key, 0)?;
-            (String::from(group_id), String::from(member_id))
-        }
-        false => (GroupKey::from_bytes(key, 0)?.group_id.into(), String::new()),
-    };
+    let (group_id, id) = ids_of(key, of_member)?;
     let record = match kind {
         GROUP => ShareRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash))),
-        TARGET => ShareRecord::Target(
-            value_of::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)),
-        ),
+        TARGET => ShareRecord::Target(target_of(value)?),
         MEMBER => {
             let member = value_of::<MemberValue>(value)?.map(|value| Subscriber {
                 rack_id: value.rack_id.map(String::from),

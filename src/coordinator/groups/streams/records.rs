@@ -15,23 +15,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
-use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
+use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::tasks::{ActiveTasks, Held, TaskId, TaskSets, Tasks};
-use crate::groups::consumer::records::{bytes_of, value_of};
+use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
 
 message! {
-    /// The key of records that exist once for each group.
-    GroupKey (versions 0) {
-        group_id: Str,
-    }
-
-    /// The key of records that exist for each member.
-    MemberKey (versions 0) {
-        group_id: Str,
-        member_id: Str,
-    }
-
     /// A group.
     GroupValue (versions 0, flexible 0+) {
         epoch: i32,
@@ -55,12 +44,6 @@ message! {
         process_id: Str,
         user_endpoint: Option<Endpoint>,
         client_tags: Vec<KeyValue>,
-    }
-
-    /// The epoch of the target assignment.
-    TargetValue (versions 0, flexible 0+) {
-        assignment_epoch: i32,
-        assignment_timestamp: i64 [0+] tag 0 ignorable,
     }
 
     /// A member's target assignment.
@@ -221,8 +204,7 @@ impl StreamsRecord {
 
 /// Returns the type and the bytes of a record's key, and its value.
 pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
-    let group = || GroupKey { group_id: group_id.into() }.to_bytes(0);
-    let member = |member: &str| MemberKey { group_id: group_id.into(), member_id: member.into() }.to_bytes(0);
+    let (group, member) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
         StreamsRecord::Group(value) => {
             let value = value.as_ref().map(|value| GroupValue {
@@ -248,11 +230,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsRecord) -> Result<(i16, Byt
             });
             (MEMBER, member(id)?, bytes_of(value)?)
         }
-        StreamsRecord::Target(value) => {
-            let value = value
-                .map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp });
-            (TARGET, group()?, bytes_of(value)?)
-        }
+        StreamsRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
         StreamsRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue {
                 active_tasks: value.active.ids(),
@@ -294,13 +272,7 @@ pub(crate) fn decode(
     if !of_member && !matches!(kind, GROUP | TARGET | TOPOLOGY) {
         return Ok(None);
     }
-    let (group_id, id) = match of_member {
-        true => {
-            let MemberKey { group_id, member_id } = MemberKey::from_bytes(key, 0)?;
-            (String::from(group_id), String::from(member_id))
-        }
-        false => (GroupKey::from_bytes(key, 0)?.group_id.into(), String::new()),
-    };
+    let (group_id, id) = ids_of(key, of_member)?;
     let record = match kind {
         GROUP => StreamsRecord::Group(value_of::<GroupValue>(value)?.map(|value| Epoch {
             number: value.epoch,
@@ -308,9 +280,7 @@ pub(crate) fn decode(
             validated_topology: value.validated_topology_epoch,
             configs: map(value.last_assignment_configs.unwrap_or_default()),
         })),
-        TARGET => StreamsRecord::Target(
-            value_of::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)),
-        ),
+        TARGET => StreamsRecord::Target(target_of(value)?),
         MEMBER => {
             let thread = value_of::<MemberValue>(value)?.map(|value| Thread {
                 instance_id: value.instance_id.map(String::from),

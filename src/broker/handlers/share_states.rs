@@ -1,0 +1,29 @@
+//! What the five APIs of the share coordinator have in common: each partition of a request gets a result of its own.
+
+/// Returns the results of a request by topic. `$answer` returns a `PartitionResult` or an error code for one partition's
+/// `$key` and `$data`; all partitions are answered at the same time.
+macro_rules! each_partition {
+    ($request:ident, $topic_result:ident, |$key:ident, $data:ident| $answer:expr) => {{
+        let group_id = &$request.group_id;
+        let topics = $request.topics.into_iter().map(|topic| async move {
+            let topic_id = topic.topic_id;
+            let partitions = topic.partitions.into_iter().map(|$data| async move {
+                let partition = $data.partition;
+                let $key =
+                    strandline_coordinator::share::ShareKey { group_id: group_id.to_string(), topic_id, partition };
+                let answer: Result<PartitionResult, strandline_protocol::ErrorCode> = async { $answer }.await;
+                let mut result = answer.unwrap_or_else(|error_code| {
+                    let mut failed = PartitionResult::default();
+                    (failed.error_code, failed.error_message) = (error_code, Some(error_code.message().into()));
+                    failed
+                });
+                result.partition = partition;
+                result
+            });
+            $topic_result { topic_id, partitions: futures_util::future::join_all(partitions).await }
+        });
+        futures_util::future::join_all(topics).await
+    }};
+}
+
+pub(super) use each_partition;

@@ -1,0 +1,65 @@
+//! What the records of consumer, share and streams groups have in common: their keys, and the epoch of the target
+//! assignment. Only the key's type says which kind of group a record is for.
+
+use bytes::Bytes;
+use strandline_common::ids::Timestamp;
+use strandline_protocol::{DecodeError, EncodeError, Message, Str, message};
+
+message! {
+    /// The key of records that exist once for each group.
+    GroupKey (versions 0) {
+        group_id: Str,
+    }
+
+    /// The key of records that exist for each member, or for each regular expression.
+    MemberKey (versions 0) {
+        group_id: Str,
+        member_id: Str,
+    }
+
+    /// The epoch of the target assignment.
+    TargetValue (versions 0, flexible 0+) {
+        assignment_epoch: i32,
+        assignment_timestamp: i64 [0+] tag 0 ignorable,
+    }
+}
+
+/// Returns the key of a record that exists once for each group.
+pub(super) fn group_key(group_id: &str) -> Result<Bytes, EncodeError> {
+    GroupKey { group_id: group_id.into() }.to_bytes(0)
+}
+
+/// Returns the key of a member's record.
+pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, EncodeError> {
+    MemberKey { group_id: group_id.into(), member_id: member_id.into() }.to_bytes(0)
+}
+
+/// Returns the group and the member in a key. The member is empty unless the key is `of_member`.
+pub(super) fn ids_of(key: Bytes, of_member: bool) -> Result<(String, String), DecodeError> {
+    match of_member {
+        true => MemberKey::from_bytes(key, 0).map(|key| (key.group_id.into(), key.member_id.into())),
+        false => Ok((GroupKey::from_bytes(key, 0)?.group_id.into(), String::new())),
+    }
+}
+
+/// Returns a record's value as bytes.
+pub(super) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
+    value.map(|value| value.to_bytes_with_version(0)).transpose()
+}
+
+/// Decodes a record's value.
+pub(super) fn value_of<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
+    Ok(value.map(M::from_bytes_with_version).transpose()?.map(|(_, value)| value))
+}
+
+/// Encodes the epoch of a target assignment, and when it was computed.
+pub(super) fn target_bytes(value: Option<(i32, Timestamp)>) -> Result<Option<Bytes>, EncodeError> {
+    bytes_of(
+        value.map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp }),
+    )
+}
+
+/// Decodes what [`target_bytes`] returns.
+pub(super) fn target_of(value: Option<Bytes>) -> Result<Option<(i32, Timestamp)>, DecodeError> {
+    Ok(value_of::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)))
+}
