@@ -243,7 +243,7 @@ impl Parsed {
     pub fn is_same(&self, other: &Parsed) -> bool {
         match (self, other) {
             (Parsed::Avro(one), Parsed::Avro(other)) => one.resolved_text() == other.resolved_text(),
-            (Parsed::Json(one), Parsed::Json(other)) => one.root().value == other.root().value,
+            (Parsed::Json(one), Parsed::Json(other)) => one.is_same(other),
             (Parsed::Protobuf(one), Parsed::Protobuf(other)) => {
                 one.descriptor() == other.descriptor() && one.custom_options() == other.custom_options()
             }

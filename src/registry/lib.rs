@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `avro`, `json`, `protobuf` | the languages: parsing, writing, compatibility |
 //! | `definition` | a schema as the registry stores it, and its identity |
+//! | `document` | JSON as a tree that keeps the digits of its numbers |
 //! | `difference` | why one schema cannot read what another wrote |
 //! | `framing` | the id of a schema in a record: in front of the data, or in a header |
 //! | `subject`, `levels` | the names of subjects; compatibility levels and modes |
@@ -21,6 +22,7 @@ pub mod avro;
 pub mod client;
 pub mod definition;
 pub mod difference;
+pub mod document;
 pub mod framing;
 mod image;
 pub mod json;

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
+use crate::document::Document;
 
 /// How deep types may contain each other.
 pub(super) const MAX_DEPTH: usize = 100;
@@ -90,9 +91,8 @@ struct Parser {
 
 impl Parser {
     fn text(&mut self, text: &str) -> Result<TypeId, String> {
-        let value = serde_json::from_str(text).or_else(|_| serde_json::from_slice(&strict_json(text)));
-        let value: Value = value.map_err(|error| format!("it is no JSON: {error}"))?;
-        self.schema(&value, "", 0)
+        let document = Document::parse(text.as_bytes()).or_else(|_| Document::parse(&strict_json(text)))?;
+        self.schema(document.root(), "", 0)
     }
 
     fn add(&mut self, kind: Kind, properties: Map<String, Value>) -> TypeId {

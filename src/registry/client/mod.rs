@@ -178,6 +178,28 @@ impl RegistryClient {
         Ok(versions)
     }
 
+    /// Returns each usable schema that a subject has had, also in soft-deleted versions: its records may have any of them.
+    ///
+    /// # Errors
+    /// [`RegistryError`]
+    pub async fn history(&self, subject: &str) -> Result<Vec<Arc<Parsed>>> {
+        let path = format!("/subjects/{}/versions", percent::encode(subject));
+        let numbers = self.send("GET", &format!("{path}?deleted=true"), None).await?;
+        let numbers: Vec<i64> = numbers.as_array().into_iter().flatten().filter_map(Value::as_i64).collect();
+        let mut schemas = Vec::new();
+        for number in numbers {
+            let version = match self.send("GET", &format!("{path}/{number}?deleted=true"), None).await {
+                Ok(answer) => self.parse(0, &answer, &SchemaKey::Id(0)).await,
+                Err(error) => Err(error),
+            };
+            match version {
+                Err(error) if error.is_of_schema() => {}
+                version => schemas.push(version?.parsed),
+            }
+        }
+        Ok(schemas)
+    }
+
     /// Returns the names of the subjects in all contexts.
     ///
     /// # Errors

@@ -6,21 +6,25 @@
 //! | `parts` | a schema as conditions that all hold |
 //! | [`compatibility`] | whether all values of one schema are valid under another |
 //! | [`validate`] | whether one value is valid |
+//! | `pattern` | regular expressions |
 //! | `limits` | the comparison of lengths, sizes, ranges and patterns |
 
 pub mod check;
 pub mod compatibility;
 mod limits;
 mod parts;
+mod pattern;
 pub mod validate;
 
 use serde_json::Value;
+
+use crate::document::{Document, Edits};
 
 /// A schema with those that it refers to.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JsonSchema {
     /// The schema itself, and then the referenced ones, each with the name by which `$ref` means it.
-    documents: Vec<(String, Value)>,
+    documents: Vec<(String, Document)>,
 }
 
 /// A part of a schema, with the document that its own references are in.
@@ -48,9 +52,7 @@ impl JsonSchema {
     /// # Errors
     /// It is no JSON.
     pub fn read(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
-        let parse = |text: &str| -> Result<Value, String> {
-            serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))
-        };
+        let parse = |text: &str| Document::parse(text.as_bytes());
         let mut documents = vec![(String::new(), parse(text)?)];
         for (name, text) in references {
             let document = parse(text).map_err(|problem| format!("in the referenced schema {name}: {problem}"))?;
@@ -61,23 +63,31 @@ impl JsonSchema {
 
     /// Returns the schema itself.
     pub fn root(&self) -> Node<'_> {
-        Node { document: 0, value: &self.documents[0].1 }
+        Node { document: 0, value: self.documents[0].1.root() }
     }
 
     /// Returns the schema as compact text, with its keys in alphabetical order if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        let mut value = self.documents[0].1.clone();
-        if normalize {
-            value.sort_all_objects();
-        }
-        value.to_string()
+        self.documents[0].1.text(self.root().value, normalize, &Edits::new())
+    }
+
+    /// Returns the schema as compact text with these edits.
+    pub fn edited(&self, edits: &Edits) -> String {
+        self.documents[0].1.text(self.root().value, false, edits)
+    }
+
+    /// Returns whether two schemas are the same JSON. A registry may have stored a schema with its numbers as doubles,
+    /// so further digits count only if both have some.
+    pub(crate) fn is_same(&self, other: &JsonSchema) -> bool {
+        let (own, other) = (&self.documents[0].1, &other.documents[0].1);
+        own.root() == other.root() && (own.has_only_doubles() || other.has_only_doubles() || own == other)
     }
 
     /// Returns the part that a `$ref` in this document means.
     pub fn resolve(&self, reference: &str, document: usize) -> Option<Node<'_>> {
         let (base, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let document = if base.is_empty() { document } else { self.document(base)? };
-        let root = &self.documents.get(document)?.1;
+        let root = self.documents.get(document)?.1.root();
         let value = match fragment {
             "" => root,
             pointer if pointer.starts_with('/') => root.pointer(&decoded(pointer))?,
@@ -93,7 +103,7 @@ impl JsonSchema {
         let named = self.documents.iter().skip(1).position(|(known, _)| known == name).map(|index| index + 1);
         named.or_else(|| {
             self.documents.iter().position(|(_, document)| {
-                let id = id(document).unwrap_or_default();
+                let id = id(document.root()).unwrap_or_default();
                 let id = id.trim_end_matches('#');
                 id == name || id.strip_suffix(name).is_some_and(|rest| rest.ends_with('/'))
             })

@@ -1,148 +1,335 @@
 //! Whether one JSON value is valid under a schema, for values that are about to be written.
 //!
-//! `format`, `multipleOf`, `contains`, `propertyNames` and dependencies are not checked.
+//! Numbers are compared with all their digits. The result of each reference is kept for each part of the value, so the work
+//! is at most the size of the schema times that of the value. `format`, `$dynamicRef`, `$recursiveRef` and the patterns that
+//! `pattern.rs` cannot compile are not checked.
 
-use std::collections::HashMap;
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
-use regex::Regex;
 use serde_json::{Map, Value};
 
+use super::pattern::Pattern;
 use super::{JsonSchema, Node};
+use crate::document::{Document, Edits, address};
 
 /// How deep the check follows parts into each other, and how many of them it looks at for one value.
 const MAX_DEPTH: usize = 150;
 const MOST_STEPS: usize = 5_000_000;
+
+/// The keywords that came after draft 7.
+const NEWER: [&str; 6] = [
+    "dependentRequired",
+    "dependentSchemas",
+    "minContains",
+    "maxContains",
+    "unevaluatedItems",
+    "unevaluatedProperties",
+];
+/// The keywords that look at the items or fields which the others have not evaluated.
+const UNEVALUATED: [&str; 2] = ["unevaluatedItems", "unevaluatedProperties"];
+/// Further keywords for which a comparison of two schemas does not prove that each value is valid.
+const CONDITIONS: [&str; 8] =
+    ["if", "not", "oneOf", "contains", "dependencies", "propertyNames", "multipleOf", "patternProperties"];
+
+impl JsonSchema {
+    /// Returns whether values must be checked one by one, even if their own schema is compatible with this one.
+    pub fn has_conditions(&self) -> bool {
+        self.mentions(&CONDITIONS) || self.mentions(&NEWER)
+    }
+
+    /// Returns whether any object in the documents has one of these keys.
+    fn mentions(&self, keys: &[&str]) -> bool {
+        fn has(value: &Value, keys: &[&str]) -> bool {
+            match value {
+                Value::Object(own) => own.iter().any(|(key, value)| keys.contains(&key.as_str()) || has(value, keys)),
+                Value::Array(items) => items.iter().any(|item| has(item, keys)),
+                _ => false,
+            }
+        }
+        self.documents.iter().any(|(_, document)| has(document.root(), keys))
+    }
+}
 
 /// Checks values; see the module.
 #[derive(Debug)]
 pub struct Validator<'a> {
     schema: &'a JsonSchema,
     /// The patterns so far; `None` for a syntax that is not known here.
-    patterns: HashMap<&'a str, Option<Regex>>,
-    left: usize,
+    patterns: HashMap<&'a str, Option<Pattern>>,
+    /// The keywords that the schema's draft lacks.
+    ignored: &'static [&'static str],
+    /// Whether evaluated items and fields must be collected.
+    collects: bool,
 }
-
-type Valid = Result<(), String>;
 
 impl<'a> Validator<'a> {
     /// Creates it for a schema.
     pub fn new(schema: &'a JsonSchema) -> Validator<'a> {
-        Validator { schema, patterns: HashMap::new(), left: 0 }
+        let ignored: &[&str] = match schema.root().value["$schema"].as_str().unwrap_or_default() {
+            draft if draft.contains("draft-04") => {
+                &["contains", "propertyNames", NEWER[0], NEWER[1], NEWER[4], NEWER[5]]
+            }
+            draft if draft.contains("draft-0") => &NEWER,
+            draft if draft.contains("draft/20") => &["dependencies"],
+            _ => &[],
+        };
+        Validator { schema, patterns: HashMap::new(), ignored, collects: schema.mentions(&UNEVALUATED) }
     }
 
-    /// Checks a value against a part of the schema.
+    /// Checks a value in JSON against a part of the schema.
     ///
     /// # Errors
     /// The condition that the value breaks, with its place.
-    pub fn check(&mut self, node: Node<'a>, value: &Value) -> Valid {
-        self.left = MOST_STEPS;
-        let valid = self.node(node, value, 0);
-        if self.left == 0 { Err("the schema is too complex to check it".to_owned()) } else { valid }
+    pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), String> {
+        let document = Document::parse(json)?;
+        let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MOST_STEPS };
+        let valid = run.node(node, document.root(), 0);
+        if run.left == 0 {
+            return Err("the schema is too complex to check it".to_owned());
+        }
+        let Err(Broken { path, value, condition }) = valid else { return Ok(()) };
+        let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
+        let Some((keyword, wanted)) = condition else { return Err(format!("{path}the schema allows no value here")) };
+        let value = document.text(value, false, &Edits::new());
+        let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &Edits::new());
+        Err(format!("{path}{value:.80} does not fit {keyword:?}: {wanted:.200}"))
     }
 
-    fn node(&mut self, node: Node<'a>, value: &Value, depth: usize) -> Valid {
+    fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
+        let compiled = self.patterns.entry(pattern).or_insert_with(|| Pattern::new(pattern));
+        compiled.as_ref().map(|pattern| pattern.matches(text))
+    }
+}
+
+/// A condition that a value breaks. Most belong to branches that do not count, so the sentence is made at the end.
+#[derive(Clone)]
+struct Broken<'a, 'v> {
+    /// The names of the fields around the value, the innermost first.
+    path: Vec<&'v str>,
+    value: &'v Value,
+    /// The keyword and its value; `None` for the schema `false`.
+    condition: Option<(&'a str, Node<'a>)>,
+}
+
+/// The addresses of the items or fields of a value that a schema has evaluated.
+type Evaluated = BTreeSet<usize>;
+type Valid<'a, 'v, T = Evaluated> = Result<T, Broken<'a, 'v>>;
+
+/// The check of one value.
+struct Run<'r, 'a, 'v> {
+    validator: &'r mut Validator<'a>,
+    document: &'v Document,
+    /// The results of references, by the addresses of their target and of the value.
+    known: HashMap<(usize, usize), Valid<'a, 'v>>,
+    left: usize,
+}
+
+impl<'a, 'v> Run<'_, 'a, 'v> {
+    fn node(&mut self, node: Node<'a>, value: &'v Value, depth: usize) -> Valid<'a, 'v> {
         self.left = if depth < MAX_DEPTH { self.left.saturating_sub(1) } else { 0 };
+        let mut seen = Evaluated::new();
         let keywords = match node.value {
             Value::Object(keywords) if self.left > 0 => keywords,
-            Value::Bool(false) => return Err("the schema allows no value here".to_owned()),
-            _ => return Ok(()),
+            Value::Bool(false) => return Err(Broken { path: Vec::new(), value, condition: None }),
+            _ => return Ok(seen),
         };
-        let inner = |value: &'a Value| Node { value, ..node };
-        let size = match value {
-            Value::String(text) => Some(("Length", text.chars().count())),
-            Value::Array(items) => Some(("Items", items.len())),
-            Value::Object(fields) => Some(("Properties", fields.len())),
-            _ => None,
-        };
-        for (keyword, wanted) in keywords {
-            let list = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
-            let compared = value.as_f64().zip(wanted.as_f64());
-            let holds = match keyword.as_str() {
-                "$ref" => match wanted.as_str().and_then(|name| self.schema.resolve(name, node.document)) {
-                    Some(target) => self.node(target, value, depth + 1).map(|()| true)?,
-                    None => true,
-                },
-                "allOf" => list.iter().try_for_each(|one| self.node(inner(one), value, depth + 1)).map(|()| true)?,
-                "anyOf" => list.iter().any(|one| self.node(inner(one), value, depth + 1).is_ok()),
-                "oneOf" => list.iter().filter(|one| self.node(inner(one), value, depth + 1).is_ok()).count() == 1,
-                "not" => self.node(inner(wanted), value, depth + 1).is_err(),
-                "if" => {
-                    let next = if self.node(inner(wanted), value, depth + 1).is_ok() { "then" } else { "else" };
-                    keywords.get(next).map_or(Ok(()), |next| self.node(inner(next), value, depth + 1)).map(|()| true)?
-                }
-                "type" => list.iter().chain([wanted]).filter_map(Value::as_str).any(|name| has_type(value, name)),
-                "enum" => list.iter().any(|one| is_equal(one, value)),
-                "const" => is_equal(wanted, value),
-                "minimum" => compared.is_none_or(|(own, limit)| own >= limit),
-                "maximum" => compared.is_none_or(|(own, limit)| own <= limit),
-                "exclusiveMinimum" => compared.is_none_or(|(own, limit)| own > limit),
-                "exclusiveMaximum" => compared.is_none_or(|(own, limit)| own < limit),
-                "pattern" => {
-                    let matches = value.as_str().zip(wanted.as_str()).and_then(|(text, it)| self.matches(it, text));
-                    matches.unwrap_or(true)
-                }
-                "required" => value
-                    .as_object()
-                    .is_none_or(|fields| list.iter().filter_map(Value::as_str).all(|name| fields.contains_key(name))),
-                "uniqueItems" if wanted == true => value
-                    .as_array()
-                    .is_none_or(|items| items.iter().collect::<std::collections::HashSet<_>>().len() == items.len()),
-                keyword => match (size, wanted.as_u64()) {
-                    (Some((of, size)), Some(limit)) if keyword.strip_prefix("min") == Some(of) => size as u64 >= limit,
-                    (Some((of, size)), Some(limit)) if keyword.strip_prefix("max") == Some(of) => size as u64 <= limit,
-                    _ => true,
-                },
-            };
-            if !holds {
-                return Err(format!("{:.80} does not fit {keyword:?}: {:.200}", value.to_string(), wanted.to_string()));
+        let ignored = self.validator.ignored;
+        for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
+            let condition = (keyword.as_str(), Node { value: wanted, ..node });
+            if !self.applies(node, condition, value, depth + 1, &mut seen)? || !self.holds(node, condition, value) {
+                return Err(Broken { path: Vec::new(), value, condition: Some(condition) });
             }
         }
         match value {
-            Value::Object(fields) => self.fields(node, fields, depth),
-            Value::Array(items) => items.iter().enumerate().try_for_each(|(index, item)| {
-                let (first, rest) = match keywords.get("items") {
-                    Some(first @ Value::Array(_)) => (Some(first), keywords.get("additionalItems")),
-                    rest => (keywords.get("prefixItems"), rest),
+            Value::Object(fields) => self.fields(node, fields, depth + 1, &mut seen)?,
+            Value::Array(items) => self.items(node, items, depth + 1, &mut seen)?,
+            _ => {}
+        }
+        self.left = self.left.saturating_sub(seen.len());
+        Ok(seen)
+    }
+
+    /// Returns a keyword of a schema, if its draft has that keyword.
+    fn get(&self, node: Node<'a>, keyword: &str) -> Option<&'a Value> {
+        node.value.get(keyword).filter(|_| !self.validator.ignored.contains(&keyword))
+    }
+
+    /// Returns whether a value fits a keyword that has schemas in it. Other keywords count as true.
+    fn applies(
+        &mut self,
+        node: Node<'a>,
+        (keyword, wanted): (&str, Node<'a>),
+        value: &'v Value,
+        depth: usize,
+        seen: &mut Evaluated,
+    ) -> Valid<'a, 'v, bool> {
+        let inner = |value: &'a Value| Node { value, ..node };
+        let list = wanted.value.as_array().map(Vec::as_slice).unwrap_or_default();
+        match keyword {
+            "$ref" => {
+                let target = wanted.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
+                let Some(target) = target else { return Ok(true) };
+                let key = (address(target.value), address(value));
+                let valid = self.known.get(&key).cloned().unwrap_or_else(|| self.node(target, value, depth));
+                self.known.insert(key, valid.clone());
+                seen.extend(valid?);
+            }
+            "allOf" => {
+                for one in list {
+                    seen.extend(self.node(inner(one), value, depth)?);
+                }
+            }
+            "anyOf" | "oneOf" => {
+                let enough = match keyword {
+                    "oneOf" => 2,
+                    _ if self.validator.collects => usize::MAX,
+                    _ => 1,
                 };
-                let own = first.and_then(|first| first.get(index)).or(rest);
-                own.map_or(Ok(()), |own| self.node(inner(own), item, depth + 1))
-            }),
-            _ => Ok(()),
+                let valid = list.iter().filter_map(|one| self.node(inner(one), value, depth).ok()).take(enough);
+                let valid: Vec<Evaluated> = valid.collect();
+                seen.extend(valid.iter().flatten());
+                return Ok(valid.len() == 1 || keyword == "anyOf" && !valid.is_empty());
+            }
+            "not" => return Ok(self.node(wanted, value, depth).is_err()),
+            "if" => {
+                let next = self.node(wanted, value, depth).map(|own| seen.extend(own)).map_or("else", |()| "then");
+                if let Some(next) = node.value.get(next) {
+                    seen.extend(self.node(inner(next), value, depth)?);
+                }
+            }
+            "dependencies" | "dependentRequired" | "dependentSchemas" => {
+                let all = wanted.value.as_object().into_iter().flatten();
+                for (_, needed) in all.filter(|(name, _)| value.get(name.as_str()).is_some()) {
+                    if !has_all(value, needed) {
+                        return Ok(false);
+                    }
+                    seen.extend(self.node(inner(needed), value, depth)?);
+                }
+            }
+            "contains" => {
+                let Some(items) = value.as_array() else { return Ok(true) };
+                let found: Vec<&Value> = items.iter().filter(|item| self.node(wanted, item, depth).is_ok()).collect();
+                seen.extend(found.iter().filter(|_| self.validator.collects).map(|item| address(item)));
+                let limit = |keyword| self.get(node, keyword).and_then(Value::as_u64);
+                let counts = limit("minContains").unwrap_or(1)..=limit("maxContains").unwrap_or(u64::MAX);
+                return Ok(counts.contains(&(found.len() as u64)));
+            }
+            "propertyNames" => {
+                let mut names = value.as_object().into_iter().flat_map(Map::keys);
+                return Ok(names.all(|name| self.allows_name(wanted, name, depth)));
+            }
+            _ => {}
+        }
+        Ok(true)
+    }
+
+    fn allows_name(&mut self, node: Node<'a>, name: &str, depth: usize) -> bool {
+        let name = Value::from(name);
+        let mut run =
+            Run { validator: self.validator, document: self.document, known: HashMap::new(), left: self.left };
+        let is_valid = run.node(node, &name, depth).is_ok();
+        self.left = run.left;
+        is_valid
+    }
+
+    /// Returns whether a value fits a keyword without schemas in it. Other keywords count as true.
+    fn holds(&mut self, node: Node<'a>, (keyword, wanted): (&str, Node<'a>), value: &Value) -> bool {
+        let (schema, document, wanted) =
+            (&self.validator.schema.documents[node.document].1, self.document, wanted.value);
+        let list = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
+        let numbers = || document.number(value).zip(schema.number(wanted));
+        let order = || numbers().map(|(own, limit)| own.compare(&limit));
+        match keyword {
+            "type" => list.iter().chain([wanted]).filter_map(Value::as_str).any(|it| has_type(document, value, it)),
+            "enum" => list.iter().any(|one| schema.is_equal(one, document, value)),
+            "const" => schema.is_equal(wanted, document, value),
+            // Draft 4 has a boolean beside the limit.
+            "minimum" if node.value["exclusiveMinimum"] != true => order().is_none_or(Ordering::is_ge),
+            "maximum" if node.value["exclusiveMaximum"] != true => order().is_none_or(Ordering::is_le),
+            "minimum" | "exclusiveMinimum" => order().is_none_or(Ordering::is_gt),
+            "maximum" | "exclusiveMaximum" => order().is_none_or(Ordering::is_lt),
+            "multipleOf" => numbers().and_then(|(own, step)| own.is_multiple_of(&step)).unwrap_or(true),
+            "pattern" => value
+                .as_str()
+                .zip(wanted.as_str())
+                .and_then(|(text, it)| self.validator.matches(it, text))
+                .unwrap_or(true),
+            "required" => has_all(value, wanted),
+            "uniqueItems" if wanted == true => {
+                let mut texts = HashSet::new();
+                value.as_array().into_iter().flatten().all(|it| texts.insert(document.text(it, true, &Edits::new())))
+            }
+            _ => {
+                let size = match (keyword, value) {
+                    ("minLength" | "maxLength", Value::String(text)) => text.chars().count(),
+                    ("minItems" | "maxItems", Value::Array(items)) => items.len(),
+                    ("minProperties" | "maxProperties", Value::Object(fields)) => fields.len(),
+                    _ => return true,
+                } as f64;
+                wanted
+                    .as_f64()
+                    .is_none_or(|limit| if keyword.starts_with("min") { size >= limit } else { size <= limit })
+            }
         }
     }
 
-    fn fields(&mut self, node: Node<'a>, fields: &Map<String, Value>, depth: usize) -> Valid {
-        let patterns = node.value.get("patternProperties").and_then(Value::as_object);
-        for (name, field) in fields {
-            let named = node.value.get("properties").and_then(|properties| properties.get(name));
-            let matching = patterns.into_iter().flatten().filter(|(it, _)| self.matches(it, name) == Some(true));
-            let mut schemas: Vec<&'a Value> = matching.map(|(_, schema)| schema).chain(named).collect();
-            if schemas.is_empty() {
-                schemas.extend(node.value.get("additionalProperties"));
-            }
-            for value in schemas {
-                self.node(Node { value, ..node }, field, depth + 1).map_err(|problem| format!("{name}: {problem}"))?;
-            }
+    fn items(&mut self, node: Node<'a>, items: &'v [Value], depth: usize, seen: &mut Evaluated) -> Valid<'a, 'v, ()> {
+        let (first, rest) = match node.value.get("items") {
+            Some(first @ Value::Array(_)) => (Some(first), node.value.get("additionalItems")),
+            rest => (node.value.get("prefixItems"), rest),
+        };
+        for (index, item) in items.iter().enumerate() {
+            let others = || self.get(node, "unevaluatedItems").filter(|_| !seen.contains(&address(item)));
+            let Some(value) = first.and_then(|first| first.get(index)).or(rest).or_else(others) else { continue };
+            self.node(Node { value, ..node }, item, depth)?;
+            seen.extend(self.validator.collects.then(|| address(item)));
         }
         Ok(())
     }
 
-    fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
-        let compiled = self.patterns.entry(pattern).or_insert_with(|| Regex::new(pattern).ok());
-        compiled.as_ref().map(|pattern| pattern.is_match(text))
+    fn fields(
+        &mut self,
+        node: Node<'a>,
+        fields: &'v Map<String, Value>,
+        depth: usize,
+        seen: &mut Evaluated,
+    ) -> Valid<'a, 'v, ()> {
+        let patterns = node.value.get("patternProperties").and_then(Value::as_object);
+        for (name, field) in fields {
+            let named = node.value.get("properties").and_then(|properties| properties.get(name));
+            let matching =
+                patterns.into_iter().flatten().filter(|(it, _)| self.validator.matches(it, name) == Some(true));
+            let mut schemas: Vec<&'a Value> = matching.map(|(_, schema)| schema).chain(named).collect();
+            if schemas.is_empty() {
+                let others = || self.get(node, "unevaluatedProperties").filter(|_| !seen.contains(&address(field)));
+                schemas.extend(node.value.get("additionalProperties").or_else(others));
+            }
+            for value in schemas {
+                if let Err(mut broken) = self.node(Node { value, ..node }, field, depth) {
+                    broken.path.push(name);
+                    return Err(broken);
+                }
+                seen.extend(self.validator.collects.then(|| address(field)));
+            }
+        }
+        Ok(())
     }
 }
 
-fn is_equal(one: &Value, other: &Value) -> bool {
-    one == other || (one.is_f64() || other.is_f64()) && one.as_f64() == other.as_f64()
+/// Returns whether a value has the fields in a list of names, if it is an object.
+fn has_all(value: &Value, names: &Value) -> bool {
+    let mut names = names.as_array().into_iter().flatten().filter_map(Value::as_str);
+    value.as_object().is_none_or(|fields| names.all(|name| fields.contains_key(name)))
 }
 
-fn has_type(value: &Value, name: &str) -> bool {
+fn has_type(document: &Document, value: &Value, name: &str) -> bool {
     match value {
         Value::Null => name == "null",
         Value::Bool(_) => name == "boolean",
         Value::Number(number) => {
-            name == "number" || name == "integer" && number.as_f64().is_some_and(|n| n.fract() == 0.0)
+            let is_integer = || !number.is_f64() || document.number(value).is_some_and(|it| it.is_integer());
+            name == "number" || name == "integer" && is_integer()
         }
         Value::String(_) => name == "string",
         Value::Array(_) => name == "array",

@@ -94,6 +94,8 @@ pub struct Message {
     pub extensions: Vec<Extension>,
     /// The numbers that others may use for extensions, both ends included.
     pub extension_ranges: Vec<(i32, i32)>,
+    /// The options of these ranges, with the indexes of the ranges that share them, in their order.
+    pub range_options: Vec<(std::ops::Range<usize>, Vec<ProtoOption>)>,
     /// The numbers that it must not use, both ends included.
     pub reserved: Vec<(i32, i32)>,
     /// The names that it must not use.

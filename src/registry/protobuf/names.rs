@@ -136,6 +136,10 @@ impl ProtoSchema {
 
     /// Returns the options of the file itself that its descriptor lacks, each with the part that has it.
     pub fn custom_options(&self) -> Vec<(String, Vec<(String, String)>)> {
+        // The descriptor has no option of an extension range, so each counts as a custom one.
+        let every = |options: &[ProtoOption]| -> Vec<ProtoOption> {
+            options.iter().map(|it| ProtoOption { name: format!("({})", it.name), value: it.value.clone() }).collect()
+        };
         let (file, mut found) = (self.file(), Vec::new());
         let mut add = |scope: &str, name: &str, options: &[ProtoOption]| {
             let options = custom(options);
@@ -160,6 +164,9 @@ impl ProtoSchema {
                 add(&scope, &message.name, &message.options);
                 message.fields.iter().for_each(|field| add(&name, &field.name, &field.options));
                 message.oneofs.iter().for_each(|oneof| add(&name, &oneof.name, &oneof.options));
+                for (ranges, options) in &message.range_options {
+                    add(&name, &format!("extensions {ranges:?}"), &every(options));
+                }
                 waiting.push((name, &message.messages, &message.enums, &message.extensions));
             }
         }

@@ -299,13 +299,17 @@ impl Parser {
                 }
                 "extensions" if third != Some(&TokenKind::Sign('=')) => {
                     self.at += 1;
+                    let first = message.extension_ranges.len();
                     loop {
                         message.extension_ranges.push(self.range()?);
                         if !self.is_sign(',') {
                             break;
                         }
                     }
-                    self.inline_options()?;
+                    let options = self.inline_options()?;
+                    if !options.is_empty() {
+                        message.range_options.push((first..message.extension_ranges.len(), options));
+                    }
                     self.sign(';')?;
                 }
                 _ => {

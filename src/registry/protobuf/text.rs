@@ -160,8 +160,13 @@ impl Writer {
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
         self.reserved(&message.reserved, &message.reserved_names, ((1 << 29) - 1, "max"))?;
-        for (first, last) in &message.extension_ranges {
-            writeln!(self.line(), "extensions {};", range((*first, *last), ((1 << 29) - 1, "max")))?;
+        let (mut next, mut with_options) = (0, message.range_options.iter().peekable());
+        while next < message.extension_ranges.len() {
+            let own = with_options.next_if(|(indexes, _)| indexes.start == next);
+            let (end, options) = own.map_or((next + 1, String::new()), |(indexes, it)| (indexes.end, inline(it)));
+            let ranges = message.extension_ranges[next..end].iter().map(|it| range(*it, ((1 << 29) - 1, "max")));
+            writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
+            next = end;
         }
         let mut inner = Inner::of(&message.messages, &message.fields, &message.extensions);
         let mut written = vec![false; message.oneofs.len()];
@@ -223,13 +228,7 @@ impl Writer {
         self.doc(&field.doc)?;
         let label = field.label.map(|label| format!("{} ", label.word())).unwrap_or_default();
         let Field { name, number, kind, options, .. } = field;
-        let options = match options.as_slice() {
-            [] => String::new(),
-            options => {
-                let options = options.iter().map(|option| format!("{} = {}", option.name, option.value));
-                format!(" [{}]", options.collect::<Vec<_>>().join(", "))
-            }
-        };
+        let options = inline(options);
         if let FieldType::Group(group) = kind
             && let Some(body) = inner.group(field).map(|index| &inner.messages[index])
         {
@@ -305,6 +304,12 @@ fn range((first, last): (i32, i32), (most, word): (i32, &str)) -> String {
         last if last == most => format!("{first} to {word}"),
         last => format!("{first} to {last}"),
     }
+}
+
+/// Returns options in brackets, with a blank in front; nothing if there are none.
+fn inline(options: &[ProtoOption]) -> String {
+    let each: Vec<String> = options.iter().map(|option| format!("{} = {}", option.name, option.value)).collect();
+    if each.is_empty() { String::new() } else { format!(" [{}]", each.join(", ")) }
 }
 
 /// Returns a text in quotes.
