@@ -20,6 +20,7 @@ use strandline_client::ClientError;
 use strandline_client::producer::Record;
 use strandline_common::ids::Timestamp;
 use strandline_record::Header;
+use strandline_registry::framing::VALUE_HEADER;
 
 use super::objects::{Objects, in_utc};
 use super::plan::{Recipe, TablePlan, Target, Unpacking, flat, scale, unpacking};
@@ -147,6 +148,10 @@ impl Rows {
         for row in start..self.count {
             headers.clear();
             let mut problem = self.headers.as_ref().and_then(|cells| cells.get(row, &mut headers).err());
+            if plan.has_schema_id {
+                // Readers prefer the header, which belongs to the value that the row came from.
+                headers.retain(|header| header.key != VALUE_HEADER);
+            }
             let partition = self.partition(&plan.partition, row).unwrap_or_else(|error| {
                 problem = Some(error);
                 None

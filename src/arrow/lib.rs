@@ -7,6 +7,7 @@
 //! | [`source`] | the sources of record batches: [`Source`], [`Cursor`], a log in this process ([`LogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`FetchSource`]) |
 //! | `rows`, `column`, `headers`, `json`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
+//! | `maps` | maps without duplicate keys |
 //! | [`scan`] | a bounded snapshot, and the reader of its rows ([`Scan`], [`ScanReader`]) |
 //! | `infer` | inferring the columns of JSON values |
 //! | [`schema_values`] | the columns of values with a schema in a registry |
@@ -41,6 +42,7 @@ pub mod follow;
 mod headers;
 mod infer;
 pub mod json;
+mod maps;
 mod objects;
 mod parts;
 pub mod plan;

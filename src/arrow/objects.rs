@@ -2,7 +2,8 @@
 //!
 //! Nulls are written (`"a":null`), times with a zone are converted to UTC, bytes are hexadecimal digits, and numbers
 //! that are not finite are null. A time outside of the calendar, such as the year 300,000, is an error: arrow-json
-//! would write its error message instead of the time. [`encoders`] has the other types that it cannot write.
+//! would write its error message instead of the time. With a schema, an infinite number is an error too. [`encoders`] has
+//! the other types that arrow-json cannot write.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -11,7 +12,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{
     TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
-use arrow_array::{Array, ArrayRef, make_array, new_empty_array};
+use arrow_array::{Array, ArrayRef, Float64Array, make_array, new_empty_array};
+use arrow_cast::cast;
 use arrow_data::ArrayData;
 use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_json::{EncoderFactory, EncoderOptions};
@@ -48,7 +50,7 @@ impl ObjectRecipe {
     /// # Errors
     /// The column whose type cannot be written as JSON, and what to do.
     pub(super) fn new<'a>(columns: &[(usize, &'a Field)]) -> Result<ObjectRecipe, (&'a Field, &'static str)> {
-        let (options, failed) = options();
+        let (options, failed) = options(false);
         // Without a field, there is no text with the opening bracket.
         let end: &[u8] = if columns.is_empty() { b"{}" } else { b"}" };
         let mut recipe = ObjectRecipe {
@@ -81,6 +83,7 @@ impl ObjectRecipe {
     /// instead of an object.
     pub(super) fn with_schema(mut self, prefix: Vec<u8>, checked: Option<Arc<Parsed>>, alone: bool) -> ObjectRecipe {
         (self.prefix, self.checked) = (prefix, checked);
+        (self.options, self.failed) = options(true);
         if alone {
             self.lead.iter_mut().for_each(Vec::clear);
             self.end = b"";
@@ -90,9 +93,9 @@ impl ObjectRecipe {
 }
 
 /// Returns the encoder options, and the place for the encoders' errors.
-fn options() -> (EncoderOptions, Failed) {
+fn options(refuses_infinity: bool) -> (EncoderOptions, Failed) {
     let failed = Failed::default();
-    (PLAIN.clone().with_encoder_factory(Arc::new(Factory(failed.clone()))), failed)
+    (PLAIN.clone().with_encoder_factory(Arc::new(Factory { failed: failed.clone(), refuses_infinity })), failed)
 }
 
 /// The options with only arrow-json's own encoders.
@@ -116,7 +119,10 @@ impl Failed {
 /// Creates the encoders that arrow-json lacks: for dictionaries with nulls among their values (its own handles only
 /// nulls among the keys), and for times.
 #[derive(Debug)]
-struct Factory(Failed);
+struct Factory {
+    failed: Failed,
+    refuses_infinity: bool,
+}
 
 /// The beginning of arrow-json's message for a time that it cannot write. No valid time begins like this.
 const COMPLAINT: &[u8] = b"\"ERROR: ";
@@ -137,6 +143,23 @@ impl Encoder for Times<'_> {
     }
 }
 
+/// Floating point numbers of which some are infinite.
+struct Finite<'a> {
+    numbers: NullableEncoder<'a>,
+    doubles: Float64Array,
+    failed: Failed,
+}
+
+impl Encoder for Finite<'_> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        if self.doubles.value(row).is_infinite() {
+            self.failed
+                .record("a number is infinite, which JSON lacks: replace it, or send Avro or Protobuf".to_owned());
+        }
+        self.numbers.encode(row, out);
+    }
+}
+
 struct Words<'a> {
     keys: Vec<usize>,
     values: NullableEncoder<'a>,
@@ -151,11 +174,19 @@ impl EncoderFactory for Factory {
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         if array.data_type().is_temporal() {
             let times = make_encoder(field, array, &PLAIN)?;
-            let times = Times { times, failed: self.0.clone() };
+            let times = Times { times, failed: self.failed.clone() };
             return Ok(Some(NullableEncoder::new(Box::new(times), array.nulls().cloned())));
         }
+        if self.refuses_infinity && array.data_type().is_floating() {
+            let doubles: Float64Array = cast(array, &DataType::Float64)?.as_primitive().clone();
+            if doubles.values().iter().any(|number| number.is_infinite()) {
+                let finite =
+                    Finite { numbers: make_encoder(field, array, &PLAIN)?, doubles, failed: self.failed.clone() };
+                return Ok(Some(NullableEncoder::new(Box::new(finite), array.nulls().cloned())));
+            }
+        }
         let Some(dictionary) = array.as_any_dictionary_opt() else {
-            return encoders::make(field, array, options, &self.0);
+            return encoders::make(field, array, options, &self.failed);
         };
         let words: &'a ArrayRef = dictionary.values();
         // If the dictionary has no values, each row is null and never encoded.

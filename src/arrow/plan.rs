@@ -21,6 +21,7 @@ use strandline_registry::client::RegistryClient;
 
 use super::SendError;
 use super::objects::ObjectRecipe;
+use super::schema::Column;
 use super::schema_values::write::AvroRecipe;
 use super::schema_values::write_protobuf::ProtobufRecipe;
 use super::schema_values::{WritesRows, write_json};
@@ -74,6 +75,8 @@ pub struct TablePlan {
     pub(super) partition: Target,
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
+    /// Whether each value begins with the id of its schema.
+    pub(super) has_schema_id: bool,
 }
 
 /// How to create a key or a value.
@@ -180,6 +183,7 @@ impl TablePlan {
             partition,
             timestamp: timestamp.transpose()?,
             headers: headers.transpose()?,
+            has_schema_id: false,
         })
     }
 
@@ -200,7 +204,15 @@ impl TablePlan {
             Recipe::Object(object) => (object.columns.clone(), false),
             Recipe::Null | Recipe::Schema(_) => return Ok(self),
         };
-        let columns: Vec<(usize, &Field)> = indexes.into_iter().map(|index| (index, schema.field(index))).collect();
+        let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
+        for at in 0..fields.len() {
+            let Some(name) = name_in_value(&fields[at], &fields) else { continue };
+            // Only JSON allows a point in a name, so there the schema decides.
+            if kind != SchemaType::Json || write_json::has_unprefixed(registry, topic, name).await? {
+                fields[at] = fields[at].clone().with_name(name);
+            }
+        }
+        let columns: Vec<(usize, &Field)> = indexes.into_iter().zip(&fields).collect();
         let value = match kind {
             SchemaType::Avro => Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?)),
             SchemaType::Json => {
@@ -213,7 +225,7 @@ impl TablePlan {
                 Recipe::Schema(Box::new(ProtobufRecipe::register(registry, topic, &columns).await?))
             }
         };
-        Ok(TablePlan { value, ..self })
+        Ok(TablePlan { value, has_schema_id: true, ..self })
     }
 
     /// Returns the partition of all records, if there is only one.
@@ -223,6 +235,13 @@ impl TablePlan {
             Target::ByKey | Target::Column(_) => None,
         }
     }
+}
+
+/// Returns the name of the field that a scan shows as this column, such as `timestamp` for `value.timestamp`, unless
+/// another column of the value has that name.
+fn name_in_value(column: &Field, all: &[Field]) -> Option<&'static str> {
+    let name = column.name().strip_prefix("value.").filter(|name| all.iter().all(|other| other.name() != name))?;
+    Column::ALL.into_iter().chain([Column::Error]).map(Column::name).find(|own| *own == name)
 }
 
 /// Returns the recipe of a JSON object of the columns with these names.

@@ -81,8 +81,6 @@ struct State {
     count: usize,
     stamp: u64,
     cells: usize,
-    /// Whether a column of text takes any value, as JSON Schemas need it for values that they do not describe.
-    has_any: bool,
 }
 
 /// The columns of a table's values; see the module.
@@ -93,13 +91,13 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Creates it for a table. With `has_any`, a column of text takes the values that have no other one.
-    pub(super) fn new(columns: &Columns, has_any: bool) -> Router {
+    /// Creates it for a table.
+    pub(super) fn new(columns: &Columns) -> Router {
         let FieldColumns { top, notes } = &columns.fields;
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
         let (ids, first_new) = (Ids { last: columns.ids }, columns.ids + 1);
-        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, has_any };
+        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0 };
         let mut root = Object::of(&columns.schema.fields, notes, Some(&names), &mut state.count);
         root.finish(first_new);
         Router { root, state }
@@ -318,12 +316,11 @@ impl Object {
 impl Slot {
     /// Returns how well a column holds a value, 0 being the best; `None` if it does not.
     #[inline]
-    fn rank(column: Class, value: &[u8], class: Class, state: &State) -> Option<usize> {
+    fn rank(column: Class, class: Class) -> Option<usize> {
         match column.leaf {
             Leaf::Double | Leaf::Unsigned if column != class && column.join(class) == Some(column) => Some(1),
             Leaf::Unknown if column.join(class) == Some(column) => Some(1),
             _ if column.join(class) == Some(column) => Some(0),
-            Leaf::Text if state.has_any && column.lists <= usize::from(value.starts_with(b"[")) => Some(2),
             _ => None,
         }
     }
@@ -340,9 +337,9 @@ impl Slot {
     ) -> Result<(), Stuck> {
         let start = out.len();
         // Old tables may have several structs for one field: one that has all columns is better than the first.
-        for (rank, is_last) in [(0, false), (1, false), (2, false)].into_iter().chain(is_last.then_some((0, true))) {
+        for (rank, is_last) in [(0, false), (1, false)].into_iter().chain(is_last.then_some((0, true))) {
             for column in &mut self.columns {
-                if Slot::rank(column.class, value, class, state) != Some(rank) {
+                if Slot::rank(column.class, class) != Some(rank) {
                     continue;
                 }
                 out.extend_from_slice(&column.key);

@@ -48,7 +48,7 @@ impl Writing<'_> {
             Values::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
-                self.objects(&objects, false, &mut bad)?;
+                self.objects(&objects, &mut bad)?;
             }
             Values::WithSchemas(schemas) => {
                 for group in by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH)? {
@@ -58,7 +58,7 @@ impl Writing<'_> {
                         Group::Json(objects, declared) => {
                             self.columns_of(&declared);
                             let objects: Vec<_> = objects.iter().map(|(row, object)| (*row, &**object)).collect();
-                            self.objects(&objects, true, &mut bad)?;
+                            self.objects(&objects, &mut bad)?;
                         }
                     }
                 }
@@ -90,8 +90,8 @@ impl Writing<'_> {
         self.rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    fn objects(&mut self, objects: &[(u32, &[u8])], has_any: bool, bad: &mut Bad) -> Result<()> {
-        let (mut router, mut out) = (Router::new(&self.files.columns, has_any), Vec::new());
+    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut Bad) -> Result<()> {
+        let (mut router, mut out) = (Router::new(&self.files.columns), Vec::new());
         let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow_array::builder::{BinaryBuilder, BooleanBuilder, PrimitiveBuilder, StringLikeArrayBuilder};
+use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, ArrowPrimitiveType, NullArray};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_json::reader::{ArrayDecoder, Tape, TapeElement};
@@ -11,6 +12,7 @@ use arrow_schema::{ArrowError, DataType};
 use super::notes::Notes;
 use super::number::NOT_FINITE;
 use super::text;
+use crate::maps::with_unique_keys;
 
 /// Decodes numbers, and strings that contain numbers. `number` and `text` parse them, or return `None`.
 pub(super) struct Numbers<P: ArrowPrimitiveType, N, T> {
@@ -196,6 +198,16 @@ impl Only {
 
 impl ArrayDecoder for Only {
     fn decode(&mut self, tape: &Tape<'_>, pos: &[u32]) -> Result<ArrayRef, ArrowError> {
+        let cells = self.decode_fitting(tape, pos)?;
+        match cells.as_map_opt() {
+            Some(maps) => Ok(Arc::new(with_unique_keys(maps.clone())?)),
+            None => Ok(cells),
+        }
+    }
+}
+
+impl Only {
+    fn decode_fitting(&mut self, tape: &Tape<'_>, pos: &[u32]) -> Result<ArrayRef, ArrowError> {
         if pos.iter().all(|at| self.fits(tape, *at)) {
             return self.inner.decode(tape, pos);
         }

@@ -41,7 +41,7 @@ pub(super) use self::kind::settled;
 pub use self::kind::{Number, number_of};
 use self::notes::Notes;
 pub(super) use self::notes::{Misfit, count};
-pub(super) use self::number::is_number;
+pub(super) use self::number::{is_integer, is_number};
 use self::plain::Plain;
 pub use self::text::data;
 use super::schema::Inferred;
@@ -198,6 +198,12 @@ impl JsonBuilder {
         if self.ends.len() >= PIECE_ROWS || self.bytes.len() >= self.piece_bytes {
             self.decode();
         }
+    }
+
+    /// Adds a value if it is a plain object in which each field has the type of its column. Returns whether it is.
+    #[inline]
+    pub(super) fn push_plain(&mut self, value: &[u8]) -> bool {
+        self.ends.is_empty() && self.plain.as_mut().is_some_and(|plain| plain.push(Some(value)))
     }
 
     /// Adds the plain objects so far to the decoded values.

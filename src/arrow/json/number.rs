@@ -61,6 +61,11 @@ impl Parts {
     }
 }
 
+/// Returns whether a text is an integer of any size, also in the form `1.0e22`.
+pub(crate) fn is_integer(text: &str) -> bool {
+    Parts::of(text).is_some_and(|parts| parts.exponent >= 0)
+}
+
 fn all_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -132,7 +132,10 @@ pub fn by_schema<'a>(
             let row = DataType::Struct(fields);
             let row = if let Parsed::Json(_) = *schema { super::json::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, true) else { continue };
-            if let Some(how) = AsJson::of(&schema, Form::Value, indexes) {
+            if let Some(mut how) = AsJson::of(&schema, Form::Value, indexes) {
+                if let AsJson::Value(preparer) = &mut how {
+                    preparer.set_for_table();
+                }
                 let object = |(row, framed)| Some((row, how.object(&schema, framed, &mut Changes::default()).ok()??));
                 groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
                 continue;

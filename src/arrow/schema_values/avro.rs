@@ -204,6 +204,11 @@ impl<'a, 's> Input<'a, 's> {
                 cells.done_run();
                 return Ok(());
             }
+            (Read::JsonBranch(union, id), Store::Text(run)) => {
+                self.branch_json(*union, *id, &mut run.bytes, 1)?;
+                cells.done_run();
+                return Ok(());
+            }
             _ => return Err("its schema has another type than the column"),
         }
         cells.done();

@@ -1,15 +1,54 @@
 //! Avro values as JSON: for types within themselves, for columns of text, and for the console.
+//!
+//! If two branches of a union look the same in JSON, their values are within an object with the name of the branch, as in
+//! Avro's own JSON: `{"shop.Placed":{"item":"lamp"}}`.
 
-use strandline_registry::avro::{Kind, TypeId};
+use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
 use super::Decoded;
 use super::avro::{CUT, DEEP, Input, MAX_DEPTH};
+use super::avro_types::branch_names;
 use super::budget::STEP;
 use super::logical::Logical;
 use super::texts::{decimal, hex, number, text};
 
+/// Returns the kinds of JSON values that a type becomes, one bit each; 0 if no other type becomes such a value.
+fn json_kinds(known: &Type) -> u8 {
+    const INTEGER: u8 = 1;
+    const FRACTION: u8 = 2;
+    const STRING: u8 = 4;
+    const OBJECT: u8 = 8;
+    match (Logical::of_avro(known), &known.kind) {
+        (Some(Logical::Decimal { .. }), _) => INTEGER | FRACTION,
+        (Some(_), _) | (_, Kind::String | Kind::Bytes | Kind::Fixed(_) | Kind::Enum(_)) => STRING,
+        (_, Kind::Int | Kind::Long) => INTEGER,
+        (_, Kind::Float | Kind::Double) => FRACTION,
+        (_, Kind::Record(_) | Kind::Map(_)) => OBJECT,
+        (_, Kind::Null | Kind::Boolean | Kind::Array(_) | Kind::Union(_)) => 0,
+    }
+}
+
 impl Input<'_, '_> {
+    /// Writes a value of a union's branch as JSON, with the name of the branch if another one looks the same.
+    pub(super) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        let (schema, own) = (self.schema, json_kinds(self.schema.get(id)));
+        let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
+        let similar = all.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & own != 0);
+        self.budget.work(similar.unwrap_or(all.len()))?;
+        if similar.is_none() {
+            return self.json(id, out, depth);
+        }
+        let (_, name) = branch_names(schema.kind(id));
+        self.budget.grow(name.len() + STEP)?;
+        out.push(b'{');
+        text(&name, out, 1);
+        out.push(b':');
+        self.json(id, out, depth.max(1))?;
+        out.push(b'}');
+        Ok(())
+    }
+
     /// Writes a value with a logical type as JSON: a decimal as a number, a date or a time as text.
     fn logical_json(&mut self, id: TypeId, logical: Logical, out: &mut Vec<u8>, depth: usize) -> Decoded {
         match logical {
@@ -56,7 +95,7 @@ impl Input<'_, '_> {
             }
             Kind::Union(branches) => {
                 let index = self.index(branches.len())?;
-                self.json(branches[index], out, depth)?;
+                self.branch_json(id, branches[index], out, depth)?;
             }
             Kind::Array(items) => {
                 out.push(b'[');

@@ -50,6 +50,8 @@ pub(super) enum Read {
     Record(Fields),
     /// Anything, as JSON from this depth on.
     Json(TypeId, usize),
+    /// A union and one of its branches, as JSON.
+    JsonBranch(TypeId, TypeId),
 }
 
 /// How the fields of a record become the cells of its columns.
@@ -158,7 +160,7 @@ pub(super) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
         }
         _ => None,
     };
-    let is_choice = branches(schema, id).count() > 1;
+    let (union, is_choice) = (id, branches(schema, id).count() > 1);
     let mut one = |id: TypeId| match (schema.kind(id), &of_union, &mut cells.store) {
         (Kind::Null, ..) => Ok(Read::Null),
         (kind, Some(targets), Store::Struct(columns)) => {
@@ -166,7 +168,7 @@ pub(super) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
             Ok(Read::Branch(index, Box::new(compile(schema, id, &mut columns[index])?)))
         }
         // With quotes, so that the text "1" differs from the number.
-        (_, _, Store::Text(_)) if is_choice => Ok(Read::Json(id, 1)),
+        (_, _, Store::Text(_)) if is_choice => Ok(Read::JsonBranch(union, id)),
         _ if is_choice => Err(MISFIT),
         _ => single(schema, id, cells),
     };
@@ -176,7 +178,7 @@ pub(super) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
     Ok(Read::Union(reads))
 }
 
-/// Compiles a type that is neither null nor a union. Without a logical type it has the unit or scale of its column.
+/// Compiles a type that is neither null nor a union. Without a logical type a number has the unit of its column.
 fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let (known, kind) = (schema.get(id), cells.kind().clone());
     let logical = Logical::of_avro(known);
@@ -198,7 +200,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
             return scaled(*unit, *unit, day(*unit));
         }
         (
-            None | Some(Logical::Decimal { .. }),
+            Some(Logical::Decimal { scale: own, .. }),
             DataType::Decimal128(digits, scale) | DataType::Decimal256(digits, scale),
         ) => {
             let size = match &known.kind {
@@ -206,7 +208,6 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
                 Kind::Bytes => None,
                 _ => return Err(MISFIT),
             };
-            let own = if let Some(Logical::Decimal { scale, .. }) = logical { scale } else { i64::from(*scale) };
             let growth = u32::try_from(i64::from(*scale).saturating_sub(own)).ok();
             let factor = growth.and_then(|growth| 10i128.checked_pow(growth));
             let factor = factor.ok_or("its decimals have more digits after the point than the column")?;

@@ -19,6 +19,7 @@ use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, OffsetBuffer
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields, TimeUnit};
 
 use super::types::Path;
+use crate::maps::with_unique_keys;
 
 /// A column that grows.
 pub(super) struct Cells {
@@ -354,7 +355,7 @@ impl Cells {
                 let DataType::Map(entry, sorted) = &self.kind else { return Err(unexpected(&self.kind)) };
                 let fields = children(entry);
                 let entries = StructArray::try_new(fields, vec![keys.finish()?, values.finish()?], None)?;
-                Arc::new(MapArray::try_new(entry.clone(), offsets(ends)?, entries, nulls, *sorted)?)
+                Arc::new(with_unique_keys(MapArray::try_new(entry.clone(), offsets(ends)?, entries, nulls, *sorted)?)?)
             }
             Store::Struct(columns) => {
                 let DataType::Struct(fields) = &self.kind else { return Err(unexpected(&self.kind)) };

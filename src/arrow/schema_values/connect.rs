@@ -13,14 +13,18 @@ use serde_json::Value;
 use strandline_registry::json::{JsonSchema, Node};
 
 use super::Decoded;
-use super::debezium::{NO_CHANGE, OPERATION};
+use super::debezium::{NO_CHANGE, OPERATION, UPDATE};
 use super::logical::Logical;
 use super::texts::{decimal, hex, text};
-use super::types::{MAX_DIGITS, field, list};
+use super::types::{MAX_DIGITS, field, list, map};
 use crate::json::raw::{self, Member};
 
 /// The parts of a change that have its content if there is no row: MongoDB's updates, and messages of PostgreSQL's log.
 pub(super) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
+/// The other fields of a change without the fields `before` and `after`.
+const ENVELOPE: [&str; 6] = [OPERATION, "source", "transaction", "ts_ms", "ts_us", "ts_ns"];
+const FLATTENED: &str =
+    "it has op, but neither before nor after: read flattened changes with value=\"json\" or \"schema\"";
 /// How deep types are followed into each other, and how many of them.
 const MAX_DEPTH: usize = 50;
 const MOST_TYPES: usize = 100_000;
@@ -35,6 +39,8 @@ pub(super) enum Connect {
     Logical(Logical),
     Struct(Vec<(String, Connect)>),
     List(Box<Connect>),
+    /// The types of keys and values. It is an object if the keys are strings, and otherwise a list of pairs.
+    Map(Box<[Connect; 2]>),
 }
 
 impl Connect {
@@ -51,6 +57,7 @@ impl Connect {
             _ if depth > MAX_DEPTH => Connect::Unknown,
             "struct" => Connect::Struct(schema["fields"].as_array().into_iter().flatten().filter_map(named).collect()),
             "array" => Connect::List(Box::new(inner(&schema["items"]))),
+            "map" => Connect::map([inner(&schema["keys"]), inner(&schema["values"])]),
             kind => Connect::single(kind, &schema["name"], &schema["parameters"]),
         }
     }
@@ -81,7 +88,26 @@ impl Connect {
         }
         match own["connect.type"].as_str().or(own["type"].as_str()).unwrap_or_default() {
             "array" => Connect::List(Box::new(inner(Node { value: &own["items"], ..node }))),
+            "map" if own["items"].is_object() => Connect::List(Box::new(inner(Node { value: &own["items"], ..node }))),
+            "map" | "object" => Connect::map([
+                Connect::Plain(DataType::Utf8),
+                inner(Node { value: &own["additionalProperties"], ..node }),
+            ]),
             kind => Connect::single(kind, &own["title"], &own["connect.parameters"]),
+        }
+    }
+
+    /// Returns the type of a map. Without anything to convert in it, its values show their types.
+    fn map(pair: [Connect; 2]) -> Connect {
+        if pair.iter().any(Connect::is_converted) { Connect::Map(Box::new(pair)) } else { Connect::Unknown }
+    }
+
+    fn is_converted(&self) -> bool {
+        match self {
+            Connect::Logical(_) | Connect::Plain(DataType::Binary) | Connect::Map(_) => true,
+            Connect::Struct(fields) => fields.iter().any(|(_, kind)| kind.is_converted()),
+            Connect::List(item) => item.is_converted(),
+            Connect::Unknown | Connect::Plain(_) => false,
         }
     }
 
@@ -131,6 +157,7 @@ impl Connect {
             Connect::Logical(logical) => Some(logical.column()),
             Connect::Struct(_) => Some(self.columns()).filter(|fields| !fields.is_empty()).map(DataType::Struct),
             Connect::List(item) => item.column().map(list),
+            Connect::Map(pair) => Some(map(DataType::Utf8, pair[1].column().unwrap_or(DataType::Utf8))),
         }
     }
 
@@ -153,6 +180,27 @@ impl Connect {
                     item.write(value, out)?;
                 }
                 out.push(b']');
+            }
+            (Connect::Map(pair), Some(b'{')) => {
+                out.push(b'{');
+                for (name, value) in raw::members(value).ok_or(NO_JSON)? {
+                    raw::put_name(out, &name);
+                    pair[1].write(value, out)?;
+                }
+                out.push(b'}');
+            }
+            (Connect::Map(pair), Some(b'[')) => {
+                out.push(b'{');
+                for entry in raw::items(value).ok_or(NO_JSON)? {
+                    let [key, value] = raw::items(entry).unwrap_or_default()[..] else {
+                        return Err("an entry of a map is no list of a key and a value");
+                    };
+                    let mut name = Vec::new();
+                    pair[0].write(key, &mut name)?;
+                    raw::put_name(out, &raw::string(&name).unwrap_or_else(|| String::from_utf8_lossy(&name)));
+                    pair[1].write(value, out)?;
+                }
+                out.push(b'}');
             }
             (Connect::Plain(DataType::Binary), Some(b'"')) => text(&hex(&bytes()?), out, 1),
             (Connect::Plain(DataType::Float64), _)
@@ -219,7 +267,13 @@ impl Changes {
             change = raw::members(payload).ok_or(NO_CHANGE)?;
         }
         let operation = raw::get(&change, OPERATION).filter(|it| it.starts_with(b"\"")).ok_or(NO_CHANGE)?;
-        let content = raw::get(&change, "after").or_else(|| raw::get(&change, "before")).unwrap_or(b"{}");
+        let mut names = change.iter().map(|(name, _)| &**name);
+        let has_row = names.clone().any(|name| matches!(name, "before" | "after"));
+        if !has_row && !names.all(|name| ENVELOPE.contains(&name) || DETAILS.contains(&name)) {
+            return Err(FLATTENED);
+        }
+        let before = || raw::get(&change, "before").filter(|_| operation.get(1..operation.len() - 1) != Some(UPDATE));
+        let content = raw::get(&change, "after").or_else(before).unwrap_or(b"{}");
         // MongoDB's documents are texts with JSON.
         let document = raw::string(content);
         let content = document.as_ref().map_or(content, |document| document.as_bytes());

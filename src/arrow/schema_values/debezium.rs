@@ -22,6 +22,8 @@ use super::types::{joined_fields, marked};
 use super::{Decoded, avro, protobuf, protobuf_plan};
 
 pub(super) const OPERATION: &str = "op";
+/// The operation whose row before the change is outdated, even if the change lacks the row after it.
+pub(super) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
 pub(super) const NO_CHANGE: &str = "it is no change of Debezium: it has no fields before, after and op";
 /// The key in a column's metadata that makes it an additional one; its value says which.
@@ -230,6 +232,7 @@ impl Plan {
                     }
                 }
                 input.end()?;
+                rows[1] = rows[1].filter(|_| operation != Some(UPDATE));
                 for (start, how) in rows.into_iter().zip([after, before]) {
                     let (Some((start, id)), Some(how)) = (start, how) else { continue };
                     input.bytes = start;
@@ -263,7 +266,7 @@ impl Plan {
                     }
                 }
                 let input = protobuf::Input::new(schema, data);
-                if let Some(bytes) = after.or(before) {
+                if let Some(bytes) = after.or(before.filter(|_| operation != Some(UPDATE))) {
                     input.message(bytes, plan, cells, row, 0)?;
                 }
                 own.clear(cells, row);

@@ -73,15 +73,17 @@ struct Seen<'a> {
     /// The fields that schemas beside the payloads of changes declare; `None` if there was no change in JSON.
     declared: Option<Fields>,
     /// Why a record has no schema.
-    other: Option<&'static str>,
+    other: Option<String>,
 }
 
 impl Seen<'_> {
     fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), ScanError> {
         let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
         let object = match framing::split(data, header) {
-            Err(_) if form == Form::Debezium => self.changes.flattened(data, None).map(|it| it.map(Into::into)),
-            Err(reason) => Err(reason),
+            Err(_) if form == Form::Debezium => {
+                self.changes.flattened(data, None).map(|it| it.map(Into::into)).map_err(str::to_owned)
+            }
+            Err(reason) => Err(reason.to_owned()),
             Ok((key, framed)) => {
                 if !self.found.contains_key(&key) {
                     let schema = match self.schemas.get(&key) {
@@ -101,7 +103,13 @@ impl Seen<'_> {
                     messages.insert(indexes.to_vec(), (schema.clone(), AsJson::of(schema, form, indexes)));
                 }
                 let Some((_, Some(how))) = messages.get(indexes) else { return Ok(()) };
-                how.object(schema, framed, &mut self.changes)
+                match how {
+                    // Only the fields that the schema lacks count here, and those of an object need no preparation.
+                    AsJson::Value(preparer) if preparer.keeps_plain() && framed.data.starts_with(b"{") => {
+                        Ok(Some(framed.data.into()))
+                    }
+                    how => how.object(schema, framed, &mut self.changes),
+                }
             }
         };
         match object {
@@ -113,7 +121,7 @@ impl Seen<'_> {
                 }
             }
             Ok(None) => {}
-            Err(reason) => self.other = self.other.or(Some(reason)),
+            Err(reason) => self.other = self.other.take().or(Some(reason)),
         }
         Ok(())
     }

@@ -4,22 +4,36 @@
 //! |---|---|
 //! | integer, number, boolean, string | int64, float64, boolean, text |
 //! | object with properties, array with one schema for its items | struct, list |
-//! | a type with `strandline.type`, which the schema of a frame has | the date, time, decimal or bytes that it names |
+//! | a type with `strandline.type`, which the schema of a frame has | the date, time, decimal, bytes or map that it names |
 //! | a type or null | that type, with nulls |
 //! | anything else, such as an object with any properties | text: JSON |
 //!
 //! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
 
-use arrow_schema::{DataType, Fields, TimeUnit};
+use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
 use super::VALUE;
-use super::types::{Around, MAX_DIGITS, field, joined, joined_fields, list, merge_fields};
+use super::types::{
+    Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
+};
 use crate::json::settled;
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
 pub(super) const EXACT: &str = "strandline.type";
+
+/// The value of [`EXACT`] for an object that is a map.
+const MAP: &str = "map";
+/// In a [`described`] type, a column of text that has only strings. `Utf8` has any value there.
+pub(super) const STRING: DataType = DataType::LargeUtf8;
+/// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
+const UNTYPED: &str = "strandline.untyped";
+
+/// Returns whether a field is the mark [`UNTYPED`].
+pub(super) fn is_untyped(field: &FieldRef) -> bool {
+    field.metadata().contains_key(UNTYPED)
+}
 
 /// Returns the values of [`EXACT`] with their types, except those of decimals.
 fn exact_types() -> impl Iterator<Item = (String, DataType)> {
@@ -47,6 +61,8 @@ pub(super) fn exact_name(kind: &DataType) -> Option<String> {
             return Some(format!("decimal({digits},{scale})"));
         }
         Timestamp(unit, zone) => Timestamp(finer(unit), zone.as_ref().map(|_| "UTC".into())),
+        Map(..) => return Some(MAP.to_owned()),
+        Date64 => Date32,
         Time32(unit) => Time32(finer(unit)),
         Duration(TimeUnit::Second | TimeUnit::Millisecond) => Duration(TimeUnit::Microsecond),
         LargeBinary | BinaryView | FixedSizeBinary(_) => Binary,
@@ -69,8 +85,9 @@ pub(super) fn without_exact(kind: &DataType) -> DataType {
     match kind {
         DataType::UInt64 => DataType::Int64,
         DataType::Decimal128(..) => DataType::Float64,
-        kind if kind.is_temporal() || *kind == DataType::Binary => DataType::Utf8,
-        kind => super::types::with_children(kind, |_, field| without_exact(field.data_type())),
+        DataType::Binary | DataType::Map(..) => DataType::Utf8,
+        kind if kind.is_temporal() => DataType::Utf8,
+        kind => with_children(kind, |_, field| without_exact(field.data_type())),
     }
 }
 
@@ -85,7 +102,42 @@ pub(super) fn columns(schema: &JsonSchema) -> Fields {
 
 /// Returns the type of a column for whole values.
 pub(super) fn column_type(schema: &JsonSchema) -> DataType {
+    fn unmarked(kind: &DataType) -> DataType {
+        match kind {
+            DataType::Struct(fields) => {
+                let own = fields.iter().filter(|field| !is_untyped(field));
+                DataType::Struct(own.map(|field| retyped(field, unmarked(field.data_type()))).collect())
+            }
+            kind if *kind == STRING => DataType::Utf8,
+            kind => with_children(kind, |_, field| unmarked(field.data_type())),
+        }
+    }
+    unmarked(&described(schema))
+}
+
+/// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
+pub(super) fn described(schema: &JsonSchema) -> DataType {
     kind_of(schema, schema.root(), &mut Around::new())
+}
+
+/// Returns whether a part of a schema becomes a column of text with JSON.
+pub(super) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
+    kind_of(schema, node, &mut Around::new()) == DataType::Utf8
+}
+
+/// Returns whether a schema is meant for strings, and maybe null.
+fn is_of_strings(object: &Map<String, Value>) -> bool {
+    let is_string = |value: &Value| value.is_string() || value.is_null();
+    match (object.get("type"), object.get("enum"), object.get("const")) {
+        (Some(Value::Array(names)), ..) => {
+            names.iter().any(|it| it == "string") && names.iter().all(|it| it == "string" || it == "null")
+        }
+        (Some(name), ..) => name == "string",
+        _ if ["$ref", "properties", "allOf", "anyOf", "oneOf"].iter().any(|it| object.contains_key(*it)) => false,
+        (_, Some(Value::Array(values)), _) => values.iter().all(is_string),
+        (.., Some(value)) => is_string(value),
+        _ => ["pattern", "format", "minLength", "maxLength"].iter().any(|keyword| object.contains_key(*keyword)),
+    }
 }
 
 /// Returns whether the values are no objects.
@@ -119,6 +171,7 @@ fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataTyp
         return kind;
     }
     match object.get("type") {
+        _ if is_of_strings(object) => STRING,
         Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => named(schema, node, name, around),
         _ => around.column(std::ptr::from_ref(node.value) as usize, size(object), |around| {
             parent(schema, node, object, around)
@@ -128,7 +181,7 @@ fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataTyp
 
 /// Returns how many schemas are directly within one.
 fn size(object: &Map<String, Value>) -> usize {
-    let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| object.get(keyword)?.as_array());
+    let lists = ["allOf", "anyOf", "oneOf", "prefixItems"].into_iter().filter_map(|it| object.get(it)?.as_array());
     lists.map(Vec::len).sum::<usize>() + object.get("properties").and_then(Value::as_object).map_or(0, Map::len)
 }
 
@@ -166,8 +219,10 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
             let kinds = names.into_iter().map(|name| named(schema, node, name, around));
             kinds.reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Utf8)
         }
-        _ if object.contains_key("properties") => named(schema, node, "object", around),
-        _ => DataType::Utf8,
+        _ => properties(schema, node, around).map_or(DataType::Utf8, |fields| {
+            let mark = marked(UNTYPED, DataType::Null, UNTYPED, "");
+            DataType::Struct(fields.iter().cloned().chain([mark]).collect())
+        }),
     }
 }
 
@@ -178,9 +233,17 @@ fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) 
         "integer" => DataType::Int64,
         "number" => DataType::Float64,
         "boolean" => DataType::Boolean,
+        "string" => STRING,
+        "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => around.inside(1, |around| {
+            map(DataType::Utf8, kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, around))
+        }),
         "object" => properties(schema, node, around).map_or(DataType::Utf8, DataType::Struct),
         "array" => match node.value.get("items") {
-            Some(value) if value.is_object() => list(kind_of(schema, Node { value, ..node }, around)),
+            Some(value) if value.is_object() => {
+                let all = node.value["prefixItems"].as_array().into_iter().flatten().chain([value]);
+                let kinds = all.map(|value| kind_of(schema, Node { value, ..node }, around));
+                list(kinds.fold(DataType::Null, |one, other| joined(&one, &other)))
+            }
             _ => DataType::Utf8,
         },
         _ => DataType::Utf8,
@@ -192,6 +255,7 @@ fn join(one: &DataType, other: &DataType, all: bool) -> DataType {
     match (one, other) {
         // A condition without a type, such as a pattern.
         (DataType::Utf8, kind) | (kind, DataType::Utf8) if all => kind.clone(),
+        (text, kind) | (kind, text) if all && *text == STRING => kind.clone(),
         _ => joined(one, other),
     }
 }

@@ -8,6 +8,7 @@
 //! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
 //! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
 //! | `avro`, `protobuf`, `budget` | from values to cells, and what a value may cost |
+//! | `json_values` | strings and values of any type under a JSON Schema |
 //! | `avro_json`, `protobuf_json`, `texts` | values as JSON |
 //! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
 //! | `cells` | the columns while they grow |
@@ -29,6 +30,7 @@ mod connect;
 mod debezium;
 mod infer;
 mod json;
+mod json_values;
 mod logical;
 mod plan;
 mod protobuf;
@@ -64,9 +66,9 @@ use self::catalog::{Form, ValueSchemas};
 use self::cells::Cells;
 use self::connect::Changes;
 use self::debezium::Own;
-use self::plan::Read;
+use self::plan::{AsJson, Read};
 use self::types::Path;
-use super::json::{JsonBuilder, Misfit, Reason, count, is_number};
+use super::json::{JsonBuilder, Misfit, Reason, count, is_integer, is_number};
 use super::schema::Inferred;
 use super::{ScanError, SendError};
 
@@ -271,6 +273,13 @@ impl SchemaBuilder {
         let plan = &mut self.plans[index];
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         if let Read::Json(how) = read {
+            if let (AsJson::Value(preparer), Part::Json(json)) = (how, &mut self.part)
+                && preparer.keeps_plain()
+                && json.push_plain(framed.data)
+            {
+                self.rows += 1;
+                return Ok(());
+            }
             let object = how.object(&plan.schema, framed, &mut self.changes)?;
             return self.read_json(object.as_deref());
         }
@@ -442,10 +451,13 @@ impl SchemaBuilder {
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == Form::Debezium => true,
-            DataType::Int64 => is_number(value.as_bytes()) && !value.contains('.'),
+            DataType::Int64 => is_integer(value),
+            DataType::Struct(_) => self.plans.iter().any(|plan| {
+                matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
+            }),
             DataType::Float64 => is_number(value.as_bytes()),
             // These types are no conditions of the schema.
-            kind => json::without_exact(&kind) != kind && !kind.is_nested(),
+            kind => json::without_exact(&kind) != kind && !matches!(kind, DataType::List(_)),
         };
         is_valid.then_some(path)
     }

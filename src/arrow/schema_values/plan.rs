@@ -11,9 +11,11 @@ use super::avro_plan::{self, Targets, Top, Whole};
 use super::catalog::Form;
 use super::cells::Cells;
 use super::connect::{Changes, Connect};
+use super::json_values::Preparer;
 use super::{Decoded, KEY, VALUE, avro, debezium, infer, json, json_text, protobuf, protobuf_plan};
 
 pub(super) const NO_MESSAGE: &str = "its schema has no message at these indexes";
+const OTHER_TYPE: &str = "its schema has another type than the others";
 
 /// A schema that is compiled for columns.
 pub(super) enum Read {
@@ -27,10 +29,8 @@ pub(super) enum Read {
 
 /// How a value becomes an object for the decoder of JSON.
 pub(super) enum AsJson {
-    /// It is one.
-    Object,
-    /// The whole value is in the field with this name.
-    Alone(&'static str),
+    /// It has a JSON Schema.
+    Value(Preparer),
     /// It is a change in JSON, with rows of this type.
     Change(Connect),
     /// It is a change in Avro or Protobuf whose rows are texts with JSON.
@@ -41,10 +41,10 @@ impl AsJson {
     /// Returns how the values of a schema become objects; `None` if they are read into cells.
     pub(super) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
         match (schema, form) {
-            (Parsed::Json(_), Form::Key) => Some(AsJson::Alone(KEY)),
+            (Parsed::Json(schema), Form::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
             (Parsed::Json(schema), Form::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
             (Parsed::Json(schema), _) => {
-                Some(if json::is_single(schema) { AsJson::Alone(VALUE) } else { AsJson::Object })
+                Some(AsJson::Value(Preparer::new(schema, json::is_single(schema).then_some(VALUE))))
             }
             (_, Form::Debezium) => {
                 let fields = infer::columns(schema, indexes, Form::Value)?;
@@ -61,10 +61,12 @@ impl AsJson {
         schema: &Parsed,
         framed: Framed<'a>,
         changes: &mut Changes,
-    ) -> Decoded<Option<Cow<'a, [u8]>>> {
+    ) -> Result<Option<Cow<'a, [u8]>>, String> {
         let object = match self {
-            AsJson::Object => return Ok(Some(Cow::Borrowed(framed.data))),
-            AsJson::Alone(name) => Some([b"{\"", name.as_bytes(), b"\":", framed.data, b"}"].concat()),
+            AsJson::Value(preparer) => {
+                let Parsed::Json(schema) = schema else { return Err(OTHER_TYPE.to_owned()) };
+                return preparer.object(schema, framed.data).map(Some);
+            }
             AsJson::Change(row) => changes.flattened(framed.data, Some(row))?,
             AsJson::Documents => changes.flattened(json_text(schema, framed)?.as_bytes(), None)?,
         };
@@ -82,7 +84,10 @@ impl Read {
         cells: &mut [Cells],
         lacks: &mut Vec<String>,
     ) -> Decoded<Read> {
-        if let Some(how) = AsJson::of(schema, form, indexes) {
+        if let Some(mut how) = AsJson::of(schema, form, indexes) {
+            if let AsJson::Value(preparer) = &mut how {
+                preparer.select(columns);
+            }
             return Ok(Read::Json(how));
         }
         let no_column = "there is no column for it";
@@ -109,7 +114,7 @@ impl Read {
                         .map(Read::SingleMessage),
                 }
             }
-            (Parsed::Json(_), _) => Ok(Read::Json(AsJson::Object)),
+            (Parsed::Json(_), _) => Err(OTHER_TYPE),
         }
     }
 
@@ -133,7 +138,7 @@ impl Read {
                 input.budget.end()
             }
             (schema, Read::Change(plan)) => plan.read(schema, data, cells, row),
-            _ => Err("its schema has another type than the others"),
+            _ => Err(OTHER_TYPE),
         }
     }
 }

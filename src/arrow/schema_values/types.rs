@@ -3,7 +3,7 @@
 //! | values | column |
 //! |---|---|
 //! | integers of several sizes; integers and floating point numbers | the larger type; float64 |
-//! | numbers, of which some schemas say that they are times or decimals | times or decimals |
+//! | numbers, of which some schemas say that they are times | times |
 //! | times in several units, decimals of several scales | the finer unit, the larger scale |
 //! | texts and names of an enum | text |
 //! | uint64 and signed integers | a decimal of 20 digits |
@@ -194,9 +194,6 @@ fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
             let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
             Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
         }
-        (Binary | FixedSizeBinary(_), kind @ Decimal128(..)) | (kind @ Decimal128(..), Binary | FixedSizeBinary(_)) => {
-            kind.clone()
-        }
         (Binary, FixedSizeBinary(_))
         | (FixedSizeBinary(_), Binary | FixedSizeBinary(_))
         | (Utf8, Binary)
@@ -272,17 +269,20 @@ pub(crate) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
 /// Returns the type in which JSON is read for a column, before it is cast.
 pub(super) fn of_json(kind: &DataType) -> DataType {
     match kind {
-        DataType::Dictionary(..) => DataType::Utf8,
+        // The decoder of plain objects has only this type of text.
+        DataType::Dictionary(..) | DataType::Utf8View => DataType::Utf8,
         kind => with_children(kind, |_, field| of_json(field.data_type())),
     }
 }
 
-/// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items.
+/// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items, and a
+/// map is returned for everything within it.
 pub(super) fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
     let (mut kind, mut rest, mut path) = (DataType::Struct(fields.clone()), format!(".{name}"), Path::new());
     loop {
         let (index, inner) = match &kind {
             DataType::List(item) => (0, item),
+            DataType::Map(..) => return Some((path, kind)),
             _ if rest.is_empty() => return Some((path, kind)),
             DataType::Struct(fields) => {
                 let after = |own: &str| rest.strip_prefix('.')?.strip_prefix(own);

@@ -13,20 +13,25 @@
 //! If the latest schema of the topic's subject allows these columns, they get its id. Unless every possible value is valid
 //! under it, each row is then checked, and a null that it does not allow is left out. Otherwise a new version is the latest
 //! one with the properties that it lacks.
+//!
+//! A column of text may have the JSON of an object without named properties, as a scan returns it.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Map, Value, json};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::difference::Roles;
+use strandline_registry::document::{Edits, address};
 use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::check_registers;
-use super::json::{EXACT, exact_name};
+use super::json::{self, EXACT, exact_name};
+use super::json_values::is_json;
 use super::write::record_name;
 use crate::SendError;
 use crate::encoders::JSON;
@@ -62,7 +67,8 @@ pub(crate) async fn prefix(
     let done = |id: i32, reader: Arc<Parsed>| {
         let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
         put_prefix(&mut prefix, id, None);
-        (prefix, Some(reader).filter(|reader| !reader.differences(&schema, roles, false).is_empty()))
+        let has_conditions = matches!(&*reader, Parsed::Json(reader) if reader.has_conditions());
+        (prefix, Some(reader).filter(|reader| has_conditions || !reader.differences(&schema, roles, false).is_empty()))
     };
     let latest = registry.latest_version(&subject).await?;
     let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
@@ -73,26 +79,48 @@ pub(crate) async fn prefix(
         if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
             let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
             misfit = format!("it does not allow the property {name:?} with the type of its column");
-            let text = changed(known.root().value, &changes).to_string();
-            next = latest.changed(text).map_err(invalid)?;
+            next = latest.changed(known.edited(&edits(changes))).map_err(invalid)?;
         }
     }
     check_registers(registry, &subject, &misfit)?;
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 
-/// A property that an object of the schema needs: the address of that object, and the property's name and schema.
-type Change = (usize, String, Value);
+/// Returns whether the latest schema of a topic has the property `name`, and lacks `value.name`.
+pub(crate) async fn has_unprefixed(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, SendError> {
+    let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
+    let Some(Parsed::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
+    let columns = json::columns(schema);
+    Ok(columns.find(name).is_some() && columns.find(&format!("value.{name}")).is_none())
+}
 
-fn address(value: &Value) -> usize {
-    std::ptr::from_ref(value) as usize
+/// A property that an object of the schema needs: that object, and the property's name and schema.
+type Change<'a> = (&'a Value, String, Value);
+
+fn edits(changes: Vec<Change<'_>>) -> Edits {
+    let mut edits = Edits::new();
+    for (object, name, property) in changes {
+        if object["properties"].is_object() {
+            edits.entry(address(&object["properties"])).or_default().insert(name, property);
+        } else {
+            edits.entry(address(object)).or_default().entry("properties").or_insert(json!({}))[name] = property;
+        }
+    }
+    edits
+}
+
+/// Returns whether these parts allow objects or lists, and no strings.
+fn is_nested(parts: &[Node<'_>]) -> bool {
+    let has = |name: &str| parts.iter().flat_map(|part| types(part.value)).any(|own| own == name);
+    (has("object") || has("array")) && !has("string")
 }
 
 /// Returns a part of a schema with those that its references and choices lead to.
 fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
-    let (mut found, mut at) = (vec![node], 0);
+    let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
     while let Some(node) = found.get(at).copied().filter(|_| found.len() < MOST_PARTS) {
-        found.extend(node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)));
+        let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
+        found.extend(target.filter(|target| targets.insert(address(target.value))));
         let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value[keyword].as_array());
         found.extend(lists.flatten().map(|value| Node { value, ..node }));
         at += 1;
@@ -116,11 +144,17 @@ fn types(schema: &Value) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// A required property has no column, or a property is needed in a referenced schema.
-fn compare(schema: &JsonSchema, node: Node<'_>, made: &Value, changes: &mut Vec<Change>) -> Result<bool, String> {
+fn compare<'a>(
+    schema: &'a JsonSchema,
+    node: Node<'a>,
+    made: &Value,
+    changes: &mut Vec<Change<'a>>,
+) -> Result<bool, String> {
     let parts = parts(schema, node);
     let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
     if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
-        return Ok(false);
+        let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
+        return Ok(is_text && is_nested(&parts) && json::is_json_text(schema, node));
     }
     if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
         return compare(schema, items, &made["items"], changes);
@@ -143,27 +177,11 @@ fn compare(schema: &JsonSchema, node: Node<'_>, made: &Value, changes: &mut Vec<
         };
         match (fits, object.document) {
             (true, _) => {}
-            (false, 0) => changes.push((address(object.value), name.clone(), column.clone())),
+            (false, 0) => changes.push((object.value, name.clone(), column.clone())),
             (false, _) => return Err(format!("property {name:?} is needed in a referenced schema: change that one")),
         }
     }
     Ok(true)
-}
-
-/// Returns a copy of a schema with these changes.
-fn changed(schema: &Value, changes: &[Change]) -> Value {
-    let mut copy = match schema {
-        Value::Object(keywords) => keywords.iter().map(|(key, value)| (key.clone(), changed(value, changes))).collect(),
-        Value::Array(items) => items.iter().map(|item| changed(item, changes)).collect(),
-        other => other.clone(),
-    };
-    for (_, name, property) in changes.iter().filter(|(object, ..)| *object == address(schema)) {
-        if !copy["properties"].is_object() {
-            copy["properties"] = json!({});
-        }
-        copy["properties"][name] = property.clone();
-    }
-    copy
 }
 
 /// Checks rows against a schema.
@@ -178,22 +196,22 @@ impl<'a> Checker<'a> {
         Some(Checker { schema, validator: Validator::new(schema) })
     }
 
-    /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow.
+    /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow, and the quotes
+    /// around objects and lists where it allows no string.
     ///
     /// # Errors
     /// The condition that it breaks.
     pub(crate) fn check(&mut self, buffer: &mut Vec<u8>, start: usize) -> Result<(), String> {
         let root = self.schema.root();
-        let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).map_err(|error| error.to_string());
-        if self.validator.check(root, &parse(&buffer[start..])?).is_ok() {
+        if self.validator.check(root, &buffer[start..]).is_ok() {
             return Ok(());
         }
         let json = buffer.split_off(start);
-        self.without_nulls(Some(root), &json, buffer);
-        self.validator.check(root, &parse(&buffer[start..])?)
+        self.mend(Some(root), &json, buffer);
+        self.validator.check(root, &buffer[start..])
     }
 
-    fn without_nulls(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
+    fn mend(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
         let Some(node) = node else { return out.extend_from_slice(json) };
         if let Some(members) = raw::members(json) {
             let parts = parts(self.schema, node);
@@ -201,9 +219,9 @@ impl<'a> Checker<'a> {
             for (name, value) in members {
                 let own = inner(&parts, |part| &part["properties"][&*name]);
                 let own = own.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
-                if value != b"null" || own.is_none_or(|own| self.validator.check(own, &Value::Null).is_ok()) {
+                if value != b"null" || own.is_none_or(|own| self.validator.check(own, b"null").is_ok()) {
                     raw::put_name(out, &name);
-                    self.without_nulls(own, value, out);
+                    self.mend(own, value, out);
                 }
             }
             out.push(b'}');
@@ -212,9 +230,15 @@ impl<'a> Checker<'a> {
             out.push(b'[');
             for (index, item) in items.into_iter().enumerate() {
                 out.extend((index > 0).then_some(b','));
-                self.without_nulls(own, item, out);
+                self.mend(own, item, out);
             }
             out.push(b']');
+        } else if let Some(text) = raw::string(json)
+            && text.trim_start().starts_with(['{', '['])
+            && is_json(text.as_bytes())
+            && is_nested(&parts(self.schema, node))
+        {
+            out.extend_from_slice(text.trim().as_bytes());
         } else {
             out.extend_from_slice(json);
         }

@@ -11,7 +11,7 @@
 //! Fields are `optional`, so that null is not 0. Protobuf has no null lists and maps: they are empty.
 //!
 //! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
-//! fields that it lacks in addition, with new numbers.
+//! fields that it lacks in addition, with numbers that no version has used.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
@@ -109,9 +109,10 @@ impl ProtobufRecipe {
                 }
                 check_registers(registry, &subject, &misfit.unwrap_or_default())?;
                 let index = indexes.first().copied().unwrap_or(0);
+                let history = registry.history(&subject).await?;
                 (
                     index,
-                    extended(schema, index, &named)
+                    extended(schema, index, &named, &history)
                         .and_then(|text| latest.changed(text))
                         .map_err(SendError::Invalid)?,
                 )
@@ -120,7 +121,7 @@ impl ProtobufRecipe {
                 check_registers(registry, &subject, "it does not exist")?;
                 let empty =
                     ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text = empty.and_then(|empty| extended(&empty, 0, &named)).map_err(SendError::Invalid)?;
+                let text = empty.and_then(|empty| extended(&empty, 0, &named, &[])).map_err(SendError::Invalid)?;
                 let schema = ProtoSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
                 (0, (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
             }

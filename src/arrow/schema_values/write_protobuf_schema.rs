@@ -1,8 +1,10 @@
 //! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use arrow_schema::{DataType, Fields};
+use strandline_registry::Parsed;
 use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
@@ -52,13 +54,19 @@ struct Added {
 }
 
 /// Returns the text of a schema in which the message with this index, and those within it, have fields for all columns.
-pub(super) fn extended(schema: &ProtoSchema, index: usize, columns: &Columns<'_>) -> Result<String, String> {
+/// `history` has the earlier versions.
+pub(super) fn extended(
+    schema: &ProtoSchema,
+    index: usize,
+    columns: &Columns<'_>,
+    history: &[Arc<Parsed>],
+) -> Result<String, String> {
     let mut file = schema.written().clone();
     let mut added = Added { syntax: file.syntax.clone(), imports: Vec::new() };
     let (name, _) = schema.message_at(&[index]).ok_or("its schema has no message")?;
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
-    let mut waiting = vec![(name, owned(columns))];
+    let mut waiting = vec![(name.clone(), owned(columns))];
     while let Some((scope, columns)) = waiting.pop() {
         let Some(Found::Message(message)) = schema.get(&scope) else { continue };
         let mut new = Vec::new();
@@ -75,7 +83,10 @@ pub(super) fn extended(schema: &ProtoSchema, index: usize, columns: &Columns<'_>
             }
         }
         match (find(&mut file.messages, &file.package, &scope), new.first()) {
-            (Some(message), _) => add_fields(message, &new, &mut added)?,
+            (Some(message), _) => {
+                let earlier = earlier(history, &scope, (scope == name).then_some(index));
+                add_fields(message, &new, &earlier, &mut added)?;
+            }
             (None, Some((name, _))) => {
                 return Err(format!(
                     "message {scope} has no field {name:?}, and it is defined in an imported file: change that one"
@@ -92,6 +103,18 @@ pub(super) fn extended(schema: &ProtoSchema, index: usize, columns: &Columns<'_>
     Ok(file.text())
 }
 
+/// Returns the earlier versions of a message: those with its name, and otherwise those with its index in the file.
+fn earlier<'a>(history: &'a [Arc<Parsed>], name: &str, index: Option<usize>) -> Vec<&'a Message> {
+    let messages = history.iter().filter_map(|version| {
+        let Parsed::Protobuf(schema) = &**version else { return None };
+        match schema.get(name) {
+            Some(Found::Message(message)) => Some(message),
+            _ => schema.message_at(&[index?]).map(|(_, message)| message),
+        }
+    });
+    messages.collect()
+}
+
 fn find<'a>(messages: &'a mut [Message], scope: &str, wanted: &str) -> Option<&'a mut Message> {
     messages.iter_mut().find_map(|message| match full(scope, &message.name) {
         name if name == wanted => Some(message),
@@ -99,7 +122,13 @@ fn find<'a>(messages: &'a mut [Message], scope: &str, wanted: &str) -> Option<&'
     })
 }
 
-fn add_fields(message: &mut Message, columns: &Columns<'_>, added: &mut Added) -> Result<(), String> {
+/// Adds fields with numbers that no earlier version has: its records would show their values in the new fields.
+fn add_fields(
+    message: &mut Message,
+    columns: &Columns<'_>,
+    earlier: &[&Message],
+    added: &mut Added,
+) -> Result<(), String> {
     for (name, kind) in columns {
         if message.fields.iter().any(|field| field.name == *name) {
             continue;
@@ -119,8 +148,10 @@ fn add_fields(message: &mut Message, columns: &Columns<'_>, added: &mut Added) -
             ),
             _ => (label, Vec::new()),
         };
-        let mut number = message.fields.iter().map(|field| field.number).max().unwrap_or(0).saturating_add(1);
-        let taken = || message.reserved.iter().chain(&message.extension_ranges).chain(&[(19_000, 19_999)]);
+        let versions = || earlier.iter().copied().chain([&*message]);
+        let mut number = versions().flat_map(|it| &it.fields).map(|it| it.number).max().unwrap_or(0).saturating_add(1);
+        let taken =
+            || versions().flat_map(|it| it.reserved.iter().chain(&it.extension_ranges)).chain(&[(19_000, 19_999)]);
         while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
             number = last.checked_add(1).ok_or("its message has no free field number")?;
         }
@@ -187,7 +218,7 @@ fn field_type(
             while message.messages.iter().any(|known| known.name == inner.name) {
                 inner.name.push('_');
             }
-            add_fields(&mut inner, &named(&fields), added)?;
+            add_fields(&mut inner, &named(&fields), &[], added)?;
             let name = inner.name.clone();
             message.messages.push(inner);
             Ok((None, FieldType::Named(name)))

@@ -3,6 +3,7 @@
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde_json::{Value, json};
 use strandline_registry::avro::{AvroSchema, Name};
+use strandline_registry::document::Document;
 
 use super::write_avro::Change;
 use crate::plan::flat;
@@ -10,7 +11,7 @@ use crate::plan::flat;
 /// Returns the text of a schema with these changes. Everything else stays as it is.
 pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {
     let text = schema.text();
-    let mut value: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+    let mut value = Document::parse(text.as_bytes())?.root().clone();
     for Change { record, column, is_new, reason } in changes {
         let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =

@@ -1,4 +1,7 @@
 //! Arrow values as Python objects, as pyarrow's `to_pylist` returns them.
+//!
+//! Python's times end at microseconds. One with further digits is a `Timestamp` or a `Timedelta` of pandas, which are
+//! subclasses of Python's types. Without pandas, and for a time of day, a warning says that the digits are lost.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -9,7 +12,7 @@ use arrow_array::types::{
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, TimeUnit};
 use pyo3::IntoPyObjectExt;
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyImportError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
@@ -49,7 +52,11 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
             let micros = match array.data_type() {
                 DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
                 DataType::Time64(TimeUnit::Nanosecond) => {
-                    array.as_primitive::<Time64NanosecondType>().value(row) / 1000
+                    let nanos = array.as_primitive::<Time64NanosecondType>().value(row);
+                    if nanos % 1000 != 0 {
+                        warn(py, "a time of day has nanoseconds, which decode() leaves out: a scan returns them")?;
+                    }
+                    nanos / 1000
                 }
                 _ => array.as_primitive::<Time64MicrosecondType>().value(row),
             };
@@ -59,7 +66,13 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
         DataType::Duration(unit) => {
             let micros = match unit {
                 TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
-                _ => array.as_primitive::<DurationNanosecondType>().value(row) / 1000,
+                _ => {
+                    let nanos = array.as_primitive::<DurationNanosecondType>().value(row);
+                    if let Some(pandas) = pandas_for(py, nanos)? {
+                        return pandas.call_method1("Timedelta", (nanos,));
+                    }
+                    nanos / 1000
+                }
             };
             datetime()?.call_method1("timedelta", (0, 0, micros))
         }
@@ -71,6 +84,13 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
                 TimeUnit::Nanosecond => 1_000_000_000,
             };
             let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
+            if *unit == TimeUnit::Nanosecond
+                && let Some(pandas) = pandas_for(py, number)?
+            {
+                return pandas
+                    .call_method1("Timestamp", (number,))?
+                    .call_method1("tz_localize", (zone.as_ref().map(|_| "UTC"),));
+            }
             let (seconds, rest) = (number.div_euclid(per_second), number.rem_euclid(per_second));
             let micros = rest * 1_000_000 / per_second;
             let datetime = datetime()?;
@@ -100,6 +120,24 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
         }
         other => Err(PyValueError::new_err(format!("{other} has no Python object"))),
     }
+}
+
+/// Returns pandas if a time in nanoseconds needs it. Warns if it is not installed.
+fn pandas_for(py: Python<'_>, nanos: i64) -> PyResult<Option<Bound<'_, PyModule>>> {
+    // For pandas the smallest number means a missing time.
+    if nanos % 1000 == 0 || nanos == i64::MIN {
+        return Ok(None);
+    }
+    match py.import("pandas") {
+        Err(error) if error.is_instance_of::<PyImportError>(py) => {
+            warn(py, "a time has nanoseconds, which decode() leaves out: install pandas, or use a scan").map(|()| None)
+        }
+        pandas => pandas.map(Some),
+    }
+}
+
+fn warn(py: Python<'_>, text: &str) -> PyResult<()> {
+    py.import("warnings")?.call_method1("warn", (text,)).map(drop)
 }
 
 fn list<'py>(py: Python<'py>, items: &ArrayRef) -> PyResult<Bound<'py, PyList>> {

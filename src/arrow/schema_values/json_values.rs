@@ -1,0 +1,208 @@
+//! Prepares values with a JSON Schema for the decoder of JSON, whose columns of text take any value.
+//!
+//! | the schema has | the value is | result |
+//! |---|---|---|
+//! | `string` | no string | an error; in a table it goes to the column of its own type |
+//! | several types, or none | a string that is valid JSON itself | it keeps its quotes, so that `"5"` differs from `5` |
+//! | several types, or none | anything else | a string as it is, any other value as JSON |
+//! | objects or other values at the top | no object | it is the field `value` |
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+
+use arrow_schema::{DataType, Fields};
+use strandline_registry::json::JsonSchema;
+use strandline_registry::json::validate::Validator;
+
+use super::VALUE;
+use super::json::{STRING, described, is_untyped};
+use crate::json::raw;
+
+/// What a schema has at one place.
+#[derive(Debug)]
+enum Expected {
+    /// A type that the decoder checks itself.
+    Typed,
+    String,
+    Any,
+    /// The fields that are not typed, and whether other values than objects are valid too.
+    Object(HashMap<String, Expected>, bool),
+    List(Box<Expected>),
+    Map(Box<Expected>),
+}
+
+/// How the values of one schema are prepared.
+#[derive(Debug)]
+pub(super) struct Preparer {
+    root: Expected,
+    /// The field that has the whole value; `None` if the fields of the value are the columns.
+    alone: Option<&'static str>,
+    /// Whether the values go to an Iceberg table, which has a column for each type of a field.
+    for_table: bool,
+    /// Whether a string may need quotes.
+    quotes: bool,
+    /// The names of the structs, such as `order.to`, where other values than objects are valid too.
+    untyped: HashSet<String>,
+}
+
+/// What one value needs.
+#[derive(Default)]
+struct Needs<'a> {
+    /// The parts that become strings, in their order.
+    quoted: Vec<&'a [u8]>,
+    /// Whether something else is in the place of a string.
+    has_other: bool,
+}
+
+impl Preparer {
+    pub(super) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
+        let mut new =
+            Preparer { root: Expected::Typed, alone, for_table: false, quotes: false, untyped: HashSet::new() };
+        new.root = match (described(schema), alone) {
+            (kind, Some(name)) => new.expected(&kind, name),
+            (DataType::Struct(fields), None) => Expected::Object(new.fields(&fields, ""), false),
+            _ => Expected::Typed,
+        };
+        new
+    }
+
+    fn expected(&mut self, kind: &DataType, name: &str) -> Expected {
+        match kind {
+            kind if *kind == STRING => Expected::String,
+            DataType::Utf8 => {
+                self.quotes = true;
+                Expected::Any
+            }
+            DataType::Struct(fields) => {
+                let is_untyped = fields.iter().any(is_untyped);
+                self.quotes |= is_untyped;
+                self.untyped.extend(is_untyped.then(|| name.to_owned()));
+                match self.fields(fields, &format!("{name}.")) {
+                    fields if fields.is_empty() && !is_untyped => Expected::Typed,
+                    fields => Expected::Object(fields, is_untyped),
+                }
+            }
+            DataType::List(item) => match self.expected(item.data_type(), name) {
+                Expected::Typed => Expected::Typed,
+                item => Expected::List(Box::new(item)),
+            },
+            DataType::Map(entry, _) => match entry.data_type() {
+                DataType::Struct(pair) => Expected::Map(Box::new(self.expected(pair[1].data_type(), name))),
+                _ => Expected::Typed,
+            },
+            _ => Expected::Typed,
+        }
+    }
+
+    fn fields(&mut self, fields: &Fields, lead: &str) -> HashMap<String, Expected> {
+        let each =
+            fields.iter().map(|it| (it.name().clone(), self.expected(it.data_type(), &format!("{lead}{}", it.name()))));
+        each.filter(|(_, expected)| !matches!(expected, Expected::Typed)).collect()
+    }
+
+    /// Makes it look only at the fields with these columns.
+    pub(super) fn select(&mut self, columns: &Fields) {
+        if let (Expected::Object(fields, _), None) = (&mut self.root, self.alone) {
+            let names: HashSet<&String> = columns.iter().map(|column| column.name()).collect();
+            fields.retain(|name, _| names.contains(name));
+        }
+    }
+
+    /// Makes it prepare values for an Iceberg table.
+    pub(super) fn set_for_table(&mut self) {
+        self.for_table = true;
+    }
+
+    /// Returns whether an object needs nothing if its columns of text have only strings.
+    pub(super) fn keeps_plain(&self) -> bool {
+        !self.quotes && self.alone.is_none()
+    }
+
+    /// Returns whether the struct with this name may have other values than objects.
+    pub(super) fn is_untyped(&self, name: &str) -> bool {
+        self.untyped.contains(name)
+    }
+
+    /// Returns the object for the decoder.
+    ///
+    /// # Errors
+    /// The condition of the schema that the value breaks, if something else is in the place of a string.
+    pub(super) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
+        let json = crate::json::data(data).trim_ascii();
+        let check = || Validator::new(schema).check(schema.root(), json);
+        let (root, alone) = match self.alone {
+            None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {
+                (if self.for_table { &Expected::Typed } else { &Expected::Any }, Some(VALUE))
+            }
+            alone => (&self.root, alone),
+        };
+        let mut needs = Needs::default();
+        self.visit(root, json, &mut needs);
+        // Another branch of the schema may allow it.
+        if needs.has_other && !self.for_table {
+            check()?;
+        }
+        if needs.quoted.is_empty() && alone.is_none() {
+            return Ok(Cow::Borrowed(data));
+        }
+        let (mut out, mut done) = (alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default(), 0);
+        for part in needs.quoted {
+            let start = part.as_ptr() as usize - json.as_ptr() as usize;
+            out.extend_from_slice(&json[done..start]);
+            quote(part, &mut out);
+            done = start + part.len();
+        }
+        out.extend_from_slice(&json[done..]);
+        out.extend(alone.map(|_| b'}'));
+        Ok(Cow::Owned(out))
+    }
+
+    fn visit<'a>(&self, expected: &Expected, value: &'a [u8], needs: &mut Needs<'a>) {
+        let is_string_of_json = || raw::string(value).is_some_and(|text| is_json(text.as_bytes()));
+        match (expected, value.first()) {
+            (_, None | Some(b'n')) | (Expected::String, Some(b'"')) => {}
+            (Expected::String, _) => needs.has_other = true,
+            (Expected::Any, Some(b'"')) => needs.quoted.extend(is_string_of_json().then_some(value)),
+            (Expected::Object(_, true), Some(b'"')) if !self.for_table => {
+                needs.quoted.extend(is_string_of_json().then_some(value));
+            }
+            (Expected::Any, _) | (Expected::Map(_), Some(b'{')) if self.for_table => {
+                needs.quoted.extend(is_json(value).then_some(value));
+            }
+            (Expected::Object(fields, _), _) if !fields.is_empty() => {
+                for (name, value) in raw::members(value).unwrap_or_default() {
+                    self.visit(fields.get(&*name).unwrap_or(&Expected::Typed), value, needs);
+                }
+            }
+            (Expected::Map(inner), _) => {
+                raw::members(value).into_iter().flatten().for_each(|(_, value)| self.visit(inner, value, needs));
+            }
+            (Expected::List(inner), _) => {
+                raw::items(value).into_iter().flatten().for_each(|item| self.visit(inner, item, needs));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns whether a text is a value of JSON, or one of the words that programs write for numbers.
+pub(super) fn is_json(text: &[u8]) -> bool {
+    match text.trim_ascii() {
+        b"true" | b"false" | b"null" | b"NaN" | b"Infinity" | b"-Infinity" => true,
+        [b'"' | b'{' | b'[' | b'-' | b'0'..=b'9', ..] => serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok(),
+        _ => false,
+    }
+}
+
+/// Writes JSON as a string, without the blanks between its parts.
+fn quote(json: &[u8], out: &mut Vec<u8>) {
+    let (mut in_string, mut is_escaped) = (false, false);
+    out.push(b'"');
+    for byte in json.iter().copied() {
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        out.extend(matches!(byte, b'"' | b'\\').then_some(b'\\'));
+        out.extend((in_string || !byte.is_ascii_whitespace()).then_some(byte));
+    }
+    out.push(b'"');
+}
