@@ -23,8 +23,9 @@ use strandline_record::Header;
 use strandline_registry::framing::VALUE_HEADER;
 
 use super::objects::{Objects, in_utc};
-use super::plan::{Recipe, TablePlan, Target, Unpacking, flat, scale, unpacking};
+use super::plan::{Recipe, TablePlan, Target, Unpacking, scale, unpacking};
 use super::schema_values::WritesRows;
+use super::schema_values::types::flat;
 
 const MILLIS_OF_A_DAY: i64 = 86_400_000;
 

@@ -8,6 +8,9 @@
 //! | union | the value that it has |
 //! | map whose keys are not text | an object: the keys become text |
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{Array, FixedSizeBinaryArray, Int8Array, LargeStringArray, StringArray, StringViewArray, UnionArray};
@@ -15,11 +18,25 @@ use arrow_buffer::OffsetBuffer;
 use arrow_json::EncoderOptions;
 use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef};
-
-use super::objects::Failed;
+use parking_lot::Mutex;
 
 /// The extension of a column whose text is JSON.
 pub const JSON: &str = "arrow.json";
+
+/// Why the last row could not be written; an encoder cannot return it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Failed(Arc<(AtomicBool, Mutex<String>)>);
+
+impl Failed {
+    pub(super) fn record(&self, reason: String) {
+        *self.0.1.lock() = reason;
+        self.0.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn take(&self) -> Option<String> {
+        (self.0.0.load(Ordering::Relaxed) && self.0.0.swap(false, Ordering::Relaxed)).then(|| self.0.1.lock().clone())
+    }
+}
 
 /// Returns the encoder for a column of one of these types; `None` for any other type.
 pub(super) fn make<'a>(

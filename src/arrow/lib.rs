@@ -4,6 +4,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`schema`] | the columns of a scan and their types: [`Shape`] |
+//! | `modes` | the layout of bytes, and the origin of the types |
 //! | [`source`] | the sources of record batches: [`Source`], [`Cursor`], a log in this process ([`LogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`FetchSource`]) |
 //! | `rows`, `column`, `headers`, `json`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
@@ -43,6 +44,7 @@ mod headers;
 mod infer;
 pub mod json;
 mod maps;
+mod modes;
 mod objects;
 mod parts;
 pub mod plan;

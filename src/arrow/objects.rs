@@ -5,7 +5,6 @@
 //! would write its error message instead of the time. With a schema, an infinite number is an error too. [`encoders`] has
 //! the other types that arrow-json cannot write.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use arrow_array::cast::AsArray;
@@ -18,11 +17,10 @@ use arrow_data::ArrayData;
 use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_json::{EncoderFactory, EncoderOptions};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, TimeUnit};
-use parking_lot::Mutex;
 use strandline_client::ClientError;
 use strandline_registry::Parsed;
 
-use super::encoders;
+use super::encoders::{self, Failed};
 use super::schema_values::write_json::Checker;
 
 /// How to create a JSON object.
@@ -100,21 +98,6 @@ fn options(refuses_infinity: bool) -> (EncoderOptions, Failed) {
 
 /// The options with only arrow-json's own encoders.
 static PLAIN: LazyLock<EncoderOptions> = LazyLock::new(|| EncoderOptions::default().with_explicit_nulls(true));
-
-/// Why the last row could not be written; an encoder cannot return it.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Failed(Arc<(AtomicBool, Mutex<String>)>);
-
-impl Failed {
-    pub(super) fn record(&self, reason: String) {
-        *self.0.1.lock() = reason;
-        self.0.0.store(true, Ordering::Relaxed);
-    }
-
-    fn take(&self) -> Option<String> {
-        (self.0.0.load(Ordering::Relaxed) && self.0.0.swap(false, Ordering::Relaxed)).then(|| self.0.1.lock().clone())
-    }
-}
 
 /// Creates the encoders that arrow-json lacks: for dictionaries with nulls among their values (its own handles only
 /// nulls among the keys), and for times.

@@ -22,6 +22,7 @@ use strandline_registry::client::RegistryClient;
 use super::SendError;
 use super::objects::ObjectRecipe;
 use super::schema::Column;
+use super::schema_values::types::flat;
 use super::schema_values::write::AvroRecipe;
 use super::schema_values::write_protobuf::ProtobufRecipe;
 use super::schema_values::{WritesRows, write_json};
@@ -301,15 +302,6 @@ fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
     field.name() == "__index_level_0__"
         && field.data_type().is_integer()
         && schema.column_with_name("__index_level_1__").is_none()
-}
-
-/// Returns the value type of a dictionary or run-end encoded type.
-pub(super) fn flat(kind: &DataType) -> DataType {
-    match kind {
-        DataType::Dictionary(_, value) => flat(value),
-        DataType::RunEndEncoded(_, value) => flat(value.data_type()),
-        kind => kind.clone(),
-    }
 }
 
 /// Returns how the cells of a column are converted to bytes, if they can be.

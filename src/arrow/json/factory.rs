@@ -19,7 +19,7 @@ use super::notes::Notes;
 use super::number::{self, Parts};
 use super::object::{Objects, Watch};
 use super::{cells, cells::Numbers};
-use crate::schema::Inferred;
+use crate::modes::Inferred;
 
 type Made = Result<Option<Box<dyn ArrayDecoder>>, ArrowError>;
 

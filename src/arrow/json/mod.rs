@@ -44,7 +44,7 @@ pub(super) use self::notes::{Misfit, count};
 pub(super) use self::number::{is_integer, is_number};
 use self::plain::Plain;
 pub use self::text::data;
-use super::schema::Inferred;
+use super::modes::Inferred;
 
 /// The number of values, and of their bytes, that are decoded at once: the decoder's tape should stay in the cache.
 const PIECE_ROWS: usize = 1024;

@@ -13,7 +13,7 @@ use arrow_schema::{ArrowError, DataType, SchemaRef};
 use memchr::memchr2;
 
 use super::number;
-use crate::schema::Inferred;
+use crate::modes::Inferred;
 
 /// The number of fields from which their names are looked up in a hash table.
 const MANY: usize = 16;

@@ -9,41 +9,18 @@ use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray};
 use arrow_schema::{DataType, Fields, Schema, TimeUnit};
 use arrow_select::filter::filter;
 use strandline_registry::Parsed;
-use strandline_registry::avro::Kind;
 use strandline_registry::framing::{self, Framed, SchemaKey};
 
 use super::budget::OVERFLOW;
 use super::catalog::{Form, ValueSchemas};
 use super::cells::Cells;
 use super::connect::Changes;
-use super::plan::{AsJson, NO_MESSAGE, Read};
+use super::decoded::NO_MESSAGE;
+use super::plan::{AsJson, Read};
 use super::types::{MAX_DIGITS, widened, wider, with_children};
-use super::{SchemaBuilder, avro, infer, new_cells, protobuf, texts};
+use super::{SchemaBuilder, columns, infer, new_cells};
 use crate::ScanError;
-use crate::schema::Inferred;
-
-/// Returns a value as JSON.
-///
-/// # Errors
-/// Why it cannot be read.
-pub fn json_text(schema: &Parsed, framed: Framed<'_>) -> Result<String, &'static str> {
-    let mut out = Vec::new();
-    match schema {
-        Parsed::Avro(schema) => match schema.get(schema.root()) {
-            root if root.kind == Kind::Bytes && root.logical().is_none() => {
-                texts::text(&texts::hex(framed.data), &mut out, 1)
-            }
-            _ => avro::Input::new(schema, framed.data).json(schema.root(), &mut out, 1)?,
-        },
-        Parsed::Protobuf(schema) => {
-            let (indexes, data) = framed.message()?;
-            let (name, _) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
-            protobuf::Input::new(schema, data).json(&name, data, &mut out, 0)?;
-        }
-        Parsed::Json(_) => out.extend_from_slice(framed.data),
-    }
-    String::from_utf8(out).map_err(|_| "it is not UTF-8")
-}
+use crate::modes::Inferred;
 
 /// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
 /// JSON.
@@ -57,7 +34,7 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
         Parsed::Json(_) => return Ok(None),
     };
     // The column of a key has the whole value.
-    let mut fields = infer::columns(schema, indexes, Form::Key).ok_or(NO_MESSAGE)?;
+    let mut fields = columns::columns(schema, indexes, Form::Key).ok_or(NO_MESSAGE)?;
     loop {
         let (mut cells, mut overflows) = (new_cells(&fields), HashSet::new());
         let read = Read::compile(schema, Form::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
@@ -128,7 +105,7 @@ pub fn by_schema<'a>(
             }
         }
         for (indexes, rows) in by_message {
-            let fields = infer::columns(&schema, indexes, Form::Value).unwrap_or_default();
+            let fields = columns::columns(&schema, indexes, Form::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
             let row = if let Parsed::Json(_) = *schema { super::json::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, true) else { continue };

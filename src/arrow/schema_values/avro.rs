@@ -7,10 +7,10 @@ use arrow_buffer::i256;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, unzigzag};
 
-use super::Decoded;
 use super::avro_plan::{Fields, Read, Top, Whole};
 use super::budget::{Budget, STEP};
 use super::cells::{Cells, Store};
+use super::decoded::Decoded;
 
 /// How deep a value may contain others.
 pub(super) const MAX_DEPTH: usize = 200;

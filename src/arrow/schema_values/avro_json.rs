@@ -6,10 +6,10 @@
 use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
-use super::Decoded;
 use super::avro::{CUT, DEEP, Input, MAX_DEPTH};
 use super::avro_types::branch_names;
 use super::budget::STEP;
+use super::decoded::Decoded;
 use super::logical::Logical;
 use super::texts::{decimal, hex, number, text};
 

@@ -9,9 +9,9 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use super::avro_types::{BRANCH, branch_names, branches};
 use super::cells::{Cells, Store};
+use super::decoded::{Decoded, MISFIT, VALUE};
 use super::logical::Logical;
 use super::types::{by_name, per_second};
-use super::{Decoded, MISFIT, VALUE};
 
 /// How a value of a writer becomes a cell.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use std::collections::{HashMap, HashSet};
 use arrow_schema::{DataType, Fields};
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
-use super::VALUE;
+use super::decoded::VALUE;
 use super::logical::Logical;
 use super::types::{Around, field, joined, joined_fields, list, map, marked, names};
 

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use super::Decoded;
+use super::decoded::Decoded;
 
 /// The bytes that each value may become, those for each of its own bytes, and the most.
 const BASE: usize = 4 << 20;

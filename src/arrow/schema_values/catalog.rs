@@ -3,20 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use arrow_array::Array;
-use arrow_array::cast::AsArray;
 use parking_lot::Mutex;
 use strandline_client::consumer::FetchedBatch;
 use strandline_record::RecordView;
 use strandline_registry::client::{Registered, RegistryClient, RegistryError};
 use strandline_registry::framing::{self, SchemaKey};
-use strandline_registry::{Image, Problem, Record};
+use strandline_registry::{Image, Problem};
 use tokio::runtime::Handle;
-
-use crate::ScanError;
-use crate::scan::{Scan, ScanOptions};
-use crate::schema::{Column, Shape};
-use crate::source::SharedSource;
 
 /// The topic in which a registry has its schemas.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
@@ -92,26 +85,9 @@ impl ValueSchemas {
         ValueSchemas::of(Catalog::Nowhere, Form::Debezium)
     }
 
-    /// Creates it for the schemas in `_schemas`, the topic of a registry.
-    ///
-    /// # Errors
-    /// The errors of a scan.
-    pub fn of_topic(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-        let columns = [Column::Key, Column::Value].map(|column| (column.name().to_owned(), column)).into();
-        let shape = Shape { columns, ..Shape::default() };
-        let mut image = Image::default();
-        let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
-        while let Some(batch) = reader.next_batch()? {
-            let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
-            for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
-                let value = values.is_valid(row).then(|| values.value(row));
-                // A damaged record is that of one schema, which is then missing.
-                if let Ok(Some(record)) = Record::decode(keys.value(row), value) {
-                    image.replay(record);
-                }
-            }
-        }
-        Ok(ValueSchemas::of(Catalog::Topic(Box::new(image)), form))
+    /// Creates it for the content of a registry.
+    pub(super) fn of_image(image: Image, form: Form) -> Arc<ValueSchemas> {
+        ValueSchemas::of(Catalog::Topic(Box::new(image)), form)
     }
 
     fn of(catalog: Catalog, form: Form) -> Arc<ValueSchemas> {

@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use strandline_registry::json::{JsonSchema, Node};
 
-use super::Decoded;
 use super::debezium::{NO_CHANGE, OPERATION, UPDATE};
+use super::decoded::Decoded;
 use super::logical::Logical;
 use super::texts::{decimal, hex, text};
 use super::types::{MAX_DIGITS, field, list, map};

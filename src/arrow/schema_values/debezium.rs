@@ -18,8 +18,9 @@ use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 use super::avro_plan::{self, Targets};
 use super::avro_types::branches;
 use super::cells::{Cells, Store};
+use super::decoded::Decoded;
 use super::types::{joined_fields, marked};
-use super::{Decoded, avro, protobuf, protobuf_plan};
+use super::{avro, protobuf, protobuf_plan};
 
 pub(super) const OPERATION: &str = "op";
 /// The operation whose row before the change is outdated, even if the change lacks the row after it.

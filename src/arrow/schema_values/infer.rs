@@ -15,10 +15,12 @@ use strandline_registry::avro::AvroSchema;
 use strandline_registry::framing::{self, SchemaKey};
 
 use super::catalog::{Form, ValueSchemas};
-use super::connect::{Changes, Connect};
+use super::columns::{avro_columns, columns};
+use super::connect::Changes;
+use super::decoded::{KEY, VALUE};
 use super::plan::AsJson;
-use super::types::{field, join_fields, joined_fields, retyped, widened, wider, with_children};
-use super::{KEY, SchemaBuilder, VALUE, avro_types, debezium, json, protobuf_types};
+use super::types::{join_fields, joined_fields, retyped, widened, wider, with_children};
+use super::{SchemaBuilder, debezium, json};
 use crate::ScanError;
 use crate::json::Inference;
 use crate::scan::{INFERRED_FROM, Scan, ScanOptions};
@@ -26,35 +28,6 @@ use crate::schema::{Binary, Column, Decoding, Inferred, Shape};
 
 /// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
 const PIECE: usize = 32 << 20;
-
-/// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
-pub(super) fn columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
-    let fields = match schema {
-        Parsed::Avro(schema) => return avro_columns(&[schema], form),
-        Parsed::Protobuf(schema) => {
-            let (name, message) = schema.message_at(&framing::path(indexes))?;
-            protobuf_types::columns(schema, &name, message)
-        }
-        Parsed::Json(schema) if form == Form::Key => return Some(vec![field(KEY, json::column_type(schema))].into()),
-        Parsed::Json(schema) if form == Form::Debezium => {
-            return json::columns(schema).find(debezium::OPERATION).map(|_| Connect::of_json_schema(schema).columns());
-        }
-        Parsed::Json(schema) => json::columns(schema),
-    };
-    match form {
-        Form::Value => Some(fields),
-        Form::Debezium => debezium::row_columns(&fields),
-        Form::Key => Some(vec![field(KEY, DataType::Struct(fields))].into()),
-    }
-}
-
-fn avro_columns(schemas: &[&AvroSchema], form: Form) -> Option<Fields> {
-    match form {
-        Form::Value => Some(avro_types::columns(schemas)),
-        Form::Debezium => debezium::row_columns(&avro_types::columns(schemas)),
-        Form::Key => Some(vec![field(KEY, avro_types::column_type(schemas))].into()),
-    }
-}
 
 /// A schema of the sample, and how its values become JSON if they do.
 type Found = (Arc<Parsed>, Option<AsJson>);

@@ -14,7 +14,7 @@ use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
-use super::VALUE;
+use super::decoded::VALUE;
 use super::types::{
     Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
 };

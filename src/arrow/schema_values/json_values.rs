@@ -14,7 +14,7 @@ use arrow_schema::{DataType, Fields};
 use strandline_registry::json::JsonSchema;
 use strandline_registry::json::validate::Validator;
 
-use super::VALUE;
+use super::decoded::VALUE;
 use super::json::{STRING, described, is_untyped};
 use crate::json::raw;
 

@@ -3,7 +3,7 @@
 use arrow_schema::{DataType, TimeUnit};
 use strandline_registry::avro::{Kind, Type};
 
-use super::Decoded;
+use super::decoded::Decoded;
 use super::texts::{moment, nanos, time_of_day};
 use super::types::MAX_DIGITS;
 

@@ -3,13 +3,15 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`catalog`] | the schemas, which are requested when the first value with one is read |
-//! | `infer` | the columns of a topic: those of all its schemas |
+//! | `stored` | the schemas in the topic of a registry |
+//! | `columns`, `infer` | the columns of one schema, and of a topic: those of all its schemas |
+//! | `decoded` | what all decoders share |
 //! | `types`, `logical` | the type of a column whose schemas differ; dates, times and decimals |
 //! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
 //! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
-//! | `avro`, `protobuf`, `budget` | from values to cells, and what a value may cost |
+//! | `avro`, `protobuf`, `protobuf_fields`, `budget` | from values to cells, and what a value may cost |
 //! | `json_values` | strings and values of any type under a JSON Schema |
-//! | `avro_json`, `protobuf_json`, `texts` | values as JSON |
+//! | `json_text`, `avro_json`, `protobuf_json`, `texts` | values as JSON |
 //! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
 //! | `cells` | the columns while they grow |
 //! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
@@ -26,17 +28,22 @@ mod avro_types;
 mod budget;
 pub mod catalog;
 mod cells;
+mod columns;
 mod connect;
 mod debezium;
+mod decoded;
 mod infer;
 mod json;
+mod json_text;
 mod json_values;
 mod logical;
 mod plan;
 mod protobuf;
+mod protobuf_fields;
 mod protobuf_json;
 mod protobuf_plan;
 mod protobuf_types;
+mod stored;
 mod texts;
 pub(super) mod types;
 pub(super) mod write;
@@ -55,7 +62,9 @@ use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
 use arrow_select::concat::concat;
 
-pub use self::alone::{json_text, single};
+pub use self::alone::single;
+pub(super) use self::decoded::KEY;
+pub use self::json_text::json_text;
 use strandline_client::ClientError;
 use strandline_record::Headers;
 use strandline_registry::Parsed;
@@ -69,20 +78,11 @@ use self::debezium::Own;
 use self::plan::{AsJson, Read};
 use self::types::Path;
 use super::json::{JsonBuilder, Misfit, Reason, count, is_integer, is_number};
-use super::schema::Inferred;
+use super::modes::Inferred;
 use super::{ScanError, SendError};
 
-/// Why a value cannot be read.
-type Decoded<T = ()> = Result<T, &'static str>;
-
-const MISFIT: &str = "its schema has another type than the column";
 /// How many bytes the cells of one record batch may take besides the bytes of the values.
 const MOST_GROWN: usize = 1 << 30;
-
-/// The column of values that are no records.
-pub(super) const VALUE: &str = "value";
-/// The column of keys.
-pub(super) const KEY: &str = "key";
 
 /// How rows become values with a schema.
 pub(super) trait WritesRows: std::fmt::Debug + Send + Sync {

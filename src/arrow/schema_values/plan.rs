@@ -10,11 +10,13 @@ use strandline_registry::protobuf::wire::Value;
 use super::avro_plan::{self, Targets, Top, Whole};
 use super::catalog::Form;
 use super::cells::Cells;
+use super::columns;
 use super::connect::{Changes, Connect};
+use super::decoded::{Decoded, KEY, NO_MESSAGE, VALUE};
+use super::json_text::json_text;
 use super::json_values::Preparer;
-use super::{Decoded, KEY, VALUE, avro, debezium, infer, json, json_text, protobuf, protobuf_plan};
+use super::{avro, debezium, json, protobuf, protobuf_plan};
 
-pub(super) const NO_MESSAGE: &str = "its schema has no message at these indexes";
 const OTHER_TYPE: &str = "its schema has another type than the others";
 
 /// A schema that is compiled for columns.
@@ -47,7 +49,7 @@ impl AsJson {
                 Some(AsJson::Value(Preparer::new(schema, json::is_single(schema).then_some(VALUE))))
             }
             (_, Form::Debezium) => {
-                let fields = infer::columns(schema, indexes, Form::Value)?;
+                let fields = columns::columns(schema, indexes, Form::Value)?;
                 let is_change = fields.find(debezium::OPERATION).is_some();
                 (is_change && debezium::row_columns(&fields).is_none()).then_some(AsJson::Documents)
             }

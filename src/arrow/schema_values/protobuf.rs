@@ -4,29 +4,19 @@
 
 use std::collections::HashMap;
 
-use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint, unzigzag};
+use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
 use super::budget::Budget;
 use super::cells::{Cells, Store};
+use super::decoded::{Decoded, MISFIT};
+use super::protobuf_fields::{WRONG, integer, next, scalar_json};
 use super::protobuf_plan::{Plan, Read, Shape};
 use super::texts::text;
-use super::{Decoded, MISFIT};
 
 /// How deep a value may contain others.
 pub(super) const MAX_DEPTH: usize = 100;
 pub(super) const DEEP: &str = "its messages are nested more than 100 deep";
-pub(super) const WRONG: &str = "a field has another type than in its schema";
-
-/// Returns the next field of a message; a group is returned as the bytes of its fields.
-#[inline]
-pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
-    match reader.field()? {
-        Some((number, Value::StartGroup)) => Ok(Some((number, Value::Bytes(reader.group()?)))),
-        Some((_, Value::EndGroup)) => Err("a group ends that has not begun"),
-        field => Ok(field),
-    }
-}
 
 /// Reads messages of a schema.
 pub(super) struct Input<'s> {
@@ -261,7 +251,7 @@ impl<'s> Input<'s> {
                 return Ok(());
             }
             (Store::Text(run), ..) => {
-                super::protobuf_json::scalar(kind, value, &mut run.bytes, 0)?;
+                scalar_json(kind, value, &mut run.bytes, 0)?;
                 cells.done_run();
                 return Ok(());
             }
@@ -288,23 +278,6 @@ pub(super) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(
         each(value.ok_or("packed numbers are cut")?)?;
     }
     Ok(())
-}
-
-/// Returns the number of an integer or a boolean. Protobuf takes the lower half of a number that is too large.
-#[inline]
-pub(super) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
-    Some(match (kind, value) {
-        (Scalar::Int32, Value::Varint(number)) => (number as i32).into(),
-        (Scalar::Int64, Value::Varint(number)) | (Scalar::Sfixed64, Value::Fixed64(number)) => (number as i64).into(),
-        (Scalar::Sint32, Value::Varint(number)) => unzigzag((number as u32).into()).into(),
-        (Scalar::Sint64, Value::Varint(number)) => unzigzag(number).into(),
-        (Scalar::Sfixed32, Value::Fixed32(number)) => (number as i32).into(),
-        (Scalar::Uint32, Value::Varint(number)) => (number as u32).into(),
-        (Scalar::Uint64, Value::Varint(number)) | (Scalar::Fixed64, Value::Fixed64(number)) => number.into(),
-        (Scalar::Fixed32, Value::Fixed32(number)) => number.into(),
-        (Scalar::Bool, Value::Varint(number)) => (number != 0).into(),
-        _ => return None,
-    })
 }
 
 /// Returns the default of a type as if it was sent.

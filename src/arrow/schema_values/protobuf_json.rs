@@ -9,9 +9,10 @@ use strandline_registry::protobuf::{Field, FieldType, Found, Scalar};
 
 use super::budget::STEP;
 use super::cells::{Cells, Store};
-use super::protobuf::{DEEP, Input, MAX_DEPTH, WRONG, entry_of, integer, next, time_of, unpack, zero};
-use super::texts::{fraction, hex, moment, number, text};
-use super::{Decoded, MISFIT};
+use super::decoded::{Decoded, MISFIT};
+use super::protobuf::{DEEP, Input, MAX_DEPTH, entry_of, time_of, unpack, zero};
+use super::protobuf_fields::{WRONG, next, scalar_json};
+use super::texts::{fraction, moment, text};
 
 /// The values of a message by the numbers of their fields.
 type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
@@ -140,7 +141,7 @@ impl Input<'_> {
             let [own, value] = entry_of(entry)?;
             // The names of JSON are texts, whatever the type of the key.
             let mut name = Vec::new();
-            scalar(key, own.unwrap_or(zero(key)), &mut name, 0)?;
+            scalar_json(key, own.unwrap_or(zero(key)), &mut name, 0)?;
             crate::json::raw::put_name(out, &String::from_utf8_lossy(&name));
             let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));
             self.json_value(kind, scope, value, out, depth)?;
@@ -151,7 +152,7 @@ impl Input<'_> {
 
     fn json_value(&self, kind: &FieldType, scope: &str, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let name = match kind {
-            FieldType::Scalar(kind) => return scalar(*kind, value, out, 1),
+            FieldType::Scalar(kind) => return scalar_json(*kind, value, out, 1),
             FieldType::Map(..) => return Err(WRONG),
             FieldType::Named(name) | FieldType::Group(name) => self.schema.resolve(name, scope).ok_or(MISFIT)?,
         };
@@ -159,27 +160,11 @@ impl Input<'_> {
             (Some(Found::Enum(of_values)), Value::Varint(number)) => {
                 match of_values.values.iter().find(|value| value.number == number as i32) {
                     Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
-                    None => scalar(Scalar::Int32, value, out, 1),
+                    None => scalar_json(Scalar::Int32, value, out, 1),
                 }
             }
             (_, Value::Bytes(bytes)) => self.json(name, bytes, out, depth + 1),
             _ => Err(WRONG),
         }
     }
-}
-
-/// Writes a scalar as JSON. At depth 0, texts have no quotes.
-pub(super) fn scalar(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
-    match (kind, integer(kind, value), value) {
-        (Scalar::Bool, Some(number), _) => out.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
-        (_, Some(number), _) => out.extend_from_slice(number.to_string().as_bytes()),
-        (Scalar::Float, _, Value::Fixed32(bits)) => number(f32::from_bits(bits), out, depth),
-        (Scalar::Double, _, Value::Fixed64(bits)) => number(f64::from_bits(bits), out, depth),
-        (Scalar::String, _, Value::Bytes(bytes)) => {
-            text(std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?, out, depth);
-        }
-        (Scalar::Bytes, _, Value::Bytes(bytes)) => text(&hex(bytes), out, depth),
-        _ => return Err(WRONG),
-    }
-    Ok(())
 }

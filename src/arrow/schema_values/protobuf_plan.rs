@@ -8,10 +8,10 @@ use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scal
 
 use super::avro_plan::Targets;
 use super::cells::{Cells, Store};
-use super::protobuf::next;
+use super::decoded::{Decoded, MISFIT};
+use super::protobuf_fields::next;
 use super::protobuf_types::{Special, scalar_type, special};
 use super::types::per_second;
-use super::{Decoded, MISFIT};
 
 /// How a value becomes a cell.
 #[derive(Debug)]

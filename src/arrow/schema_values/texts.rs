@@ -3,7 +3,7 @@
 use arrow_schema::TimeUnit;
 use strandline_common::datetime;
 
-use super::Decoded;
+use super::decoded::Decoded;
 use super::types::per_second;
 
 /// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 
-use crate::schema::Binary;
+use crate::modes::Binary;
 
 /// The largest precision of a decimal with 128 bits.
 pub(super) const MAX_DIGITS: u8 = 38;
@@ -135,6 +135,15 @@ pub(super) fn by_name(fields: &Fields) -> HashMap<&str, usize> {
 /// Returns a field of a table: any value may lack it.
 pub(super) fn field(name: &str, kind: DataType) -> FieldRef {
     Arc::new(Field::new(name, kind, true))
+}
+
+/// Returns the value type of a dictionary or run-end encoded type.
+pub(crate) fn flat(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Dictionary(_, value) => flat(value),
+        DataType::RunEndEncoded(_, value) => flat(value.data_type()),
+        kind => kind.clone(),
+    }
 }
 
 /// Returns the type of a list.

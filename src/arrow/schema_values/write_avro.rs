@@ -14,8 +14,8 @@ use super::Written;
 use super::avro_types::{branch_names, branches};
 use super::logical::Logical;
 use super::texts::nanos;
+use super::types::flat;
 use super::write_cells::{bytes, decimal, double, float, integer, is_null, item_of, pair_of, within};
-use crate::plan::flat;
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MOST_DEFAULT: usize = 500;

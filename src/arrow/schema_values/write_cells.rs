@@ -11,8 +11,7 @@ use arrow_array::{Array, ArrayRef};
 use arrow_buffer::i256;
 use arrow_schema::{DataType, Field, FieldRef};
 
-use super::types::with_children;
-use crate::plan::flat;
+use super::types::{flat, with_children};
 
 /// Returns the field of the items, if a type is a list.
 pub(super) fn item_of(kind: &DataType) -> Option<&FieldRef> {

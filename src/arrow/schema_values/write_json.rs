@@ -32,6 +32,7 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 use super::check_registers;
 use super::json::{self, EXACT, exact_name};
 use super::json_values::is_json;
+use super::types::flat;
 use super::write::record_name;
 use crate::SendError;
 use crate::encoders::JSON;
@@ -254,9 +255,7 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
 /// Returns the schema of a column's values, as the encoders of [`crate::objects`] write them.
 fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
-    if let Some(name) =
-        exact_name(&crate::plan::flat(column.data_type())).filter(|_| column.extension_type_name().is_none())
-    {
+    if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {
         schema[EXACT] = name.into();
     }
     schema
@@ -264,7 +263,7 @@ fn value_schema(column: &Field) -> Value {
 
 fn plain_schema(column: &Field) -> Value {
     use DataType::*;
-    let kind = super::super::plan::flat(column.data_type());
+    let kind = flat(column.data_type());
     let or_null = |name: &str| json!({"type": [name, "null"]});
     let formatted = |format: &str| json!({"type": ["string", "null"], "format": format});
     match (column.extension_type_name(), &kind) {

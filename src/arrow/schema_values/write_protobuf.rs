@@ -25,12 +25,12 @@ use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::protobuf_types::{Special, scalar_type, special};
 use super::texts::nanos;
+use super::types::flat;
 use super::write::record_name;
 use super::write_cells::{bytes, double, float, integer, is_null, item_of, pair_of, widest, within};
 use super::write_protobuf_schema::{Columns, candidates, extended, named};
 use super::{WritesRows, Written, check_registers};
 use crate::SendError;
-use crate::plan::flat;
 
 /// How rows become messages.
 #[derive(Debug)]

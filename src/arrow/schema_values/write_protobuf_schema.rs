@@ -10,8 +10,8 @@ use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
 use super::protobuf_types::special;
+use super::types::flat;
 use super::write_cells::{item_of, pair_of};
-use crate::plan::flat;
 
 /// The names and types of a frame's columns, or of a struct's fields.
 pub(super) type Columns<'a> = [(&'a str, &'a DataType)];

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
+use super::types::flat;
 use super::write_avro::Change;
-use crate::plan::flat;
 
 /// Returns the text of a schema with these changes. Everything else stays as it is.
 pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {

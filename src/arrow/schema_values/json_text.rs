@@ -1,0 +1,31 @@
+//! One whole value as JSON, in any language.
+
+use strandline_registry::Parsed;
+use strandline_registry::avro::Kind;
+use strandline_registry::framing::{self, Framed};
+
+use super::decoded::NO_MESSAGE;
+use super::{avro, protobuf, texts};
+
+/// Returns a value as JSON.
+///
+/// # Errors
+/// Why it cannot be read.
+pub fn json_text(schema: &Parsed, framed: Framed<'_>) -> Result<String, &'static str> {
+    let mut out = Vec::new();
+    match schema {
+        Parsed::Avro(schema) => match schema.get(schema.root()) {
+            root if root.kind == Kind::Bytes && root.logical().is_none() => {
+                texts::text(&texts::hex(framed.data), &mut out, 1)
+            }
+            _ => avro::Input::new(schema, framed.data).json(schema.root(), &mut out, 1)?,
+        },
+        Parsed::Protobuf(schema) => {
+            let (indexes, data) = framed.message()?;
+            let (name, _) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
+            protobuf::Input::new(schema, data).json(&name, data, &mut out, 0)?;
+        }
+        Parsed::Json(_) => out.extend_from_slice(framed.data),
+    }
+    String::from_utf8(out).map_err(|_| "it is not UTF-8")
+}

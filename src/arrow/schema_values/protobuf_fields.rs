@@ -1,0 +1,52 @@
+//! Reads single fields of Protobuf messages.
+
+use strandline_registry::protobuf::Scalar;
+use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
+
+use super::decoded::Decoded;
+use super::texts::{hex, number, text};
+
+pub(super) const WRONG: &str = "a field has another type than in its schema";
+
+/// Returns the next field of a message; a group is returned as the bytes of its fields.
+#[inline]
+pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
+    match reader.field()? {
+        Some((number, Value::StartGroup)) => Ok(Some((number, Value::Bytes(reader.group()?)))),
+        Some((_, Value::EndGroup)) => Err("a group ends that has not begun"),
+        field => Ok(field),
+    }
+}
+
+/// Returns the number of an integer or a boolean. Protobuf takes the lower half of a number that is too large.
+#[inline]
+pub(super) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
+    Some(match (kind, value) {
+        (Scalar::Int32, Value::Varint(number)) => (number as i32).into(),
+        (Scalar::Int64, Value::Varint(number)) | (Scalar::Sfixed64, Value::Fixed64(number)) => (number as i64).into(),
+        (Scalar::Sint32, Value::Varint(number)) => unzigzag((number as u32).into()).into(),
+        (Scalar::Sint64, Value::Varint(number)) => unzigzag(number).into(),
+        (Scalar::Sfixed32, Value::Fixed32(number)) => (number as i32).into(),
+        (Scalar::Uint32, Value::Varint(number)) => (number as u32).into(),
+        (Scalar::Uint64, Value::Varint(number)) | (Scalar::Fixed64, Value::Fixed64(number)) => number.into(),
+        (Scalar::Fixed32, Value::Fixed32(number)) => number.into(),
+        (Scalar::Bool, Value::Varint(number)) => (number != 0).into(),
+        _ => return None,
+    })
+}
+
+/// Writes a scalar as JSON. At depth 0, texts have no quotes.
+pub(super) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
+    match (kind, integer(kind, value), value) {
+        (Scalar::Bool, Some(number), _) => out.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
+        (_, Some(number), _) => out.extend_from_slice(number.to_string().as_bytes()),
+        (Scalar::Float, _, Value::Fixed32(bits)) => number(f32::from_bits(bits), out, depth),
+        (Scalar::Double, _, Value::Fixed64(bits)) => number(f64::from_bits(bits), out, depth),
+        (Scalar::String, _, Value::Bytes(bytes)) => {
+            text(std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?, out, depth);
+        }
+        (Scalar::Bytes, _, Value::Bytes(bytes)) => text(&hex(bytes), out, depth),
+        _ => return Err(WRONG),
+    }
+    Ok(())
+}
