@@ -136,6 +136,14 @@ def test_values_of_one_commit_have_the_types_of_their_own_schemas(new: New) -> N
     ]
 
 
+def test_numbers_and_strings_stay_apart_under_a_json_schema(new: New) -> None:
+    topic = new("value_schema_id_prefix")
+    number = topic.register({"type": "object", "properties": {"name": {"type": "string"}, "any": {}}}, "JSON")
+    topic.send(number, b'{"name": "5", "any": "5"}', b'{"name": 5, "any": 5}', b'{"any": {"a": "b c"}}')
+    found = [plain(row) for row in rows(topic)]
+    assert found == [{"name": "5", "any": '"5"'}, {"name_long": 5, "any": "5"}, {"any": '{"a":"b c"}'}]
+
+
 def test_a_record_of_a_new_schema_is_not_set_aside() -> None:
     with sl.Cluster(iceberg=True, schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         topic = Subject(cluster, producer, iceberg_mode="value_schema_id_prefix", iceberg_target_lag_ms=100)

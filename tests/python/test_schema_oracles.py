@@ -259,12 +259,12 @@ def test_protobuf_is_stored_read_and_written_as_by_google(new: Callable[[], Subj
 
 
 def holds(cell: Any, value: Any) -> bool:
-    """Return whether a cell has a JSON value. A column of text has values of several types, as JSON."""
+    """Return whether a cell has a JSON value. A column of text has strings as they are, or any value as JSON."""
     if isinstance(cell, dict) and isinstance(value, dict):
         return set(value) <= set(cell) and all(holds(own, value.get(name)) for name, own in cell.items())
     if isinstance(cell, list) and isinstance(value, list):
         return len(cell) == len(value) and all(map(holds, cell, value))
-    if isinstance(cell, str) and not isinstance(value, str):
+    if isinstance(cell, str) and cell != value:
         cell = json.loads(cell)
     return bool(cell == value and isinstance(cell, bool) == isinstance(value, bool))
 
