@@ -69,9 +69,13 @@ pub(super) fn fraction(nanos: u64) -> String {
 /// Returns a time in UTC without a zone, from its nanoseconds since 1970.
 pub(super) fn moment(nanos: i128) -> Decoded<String> {
     let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is too far away")?;
-    let shown = datetime::show(millis);
-    let seconds = shown.rsplit_once('.').map_or(shown.as_str(), |(seconds, _)| seconds);
-    Ok(format!("{seconds}.{}", fraction(nanos.rem_euclid(1_000_000_000) as u64)))
+    // The calendar repeats every 400 years, and `show` ends at the year 260,000.
+    const CYCLE: i64 = 146_097 * 86_400_000;
+    let shown = datetime::show(millis % CYCLE);
+    let (year, rest) = shown.split_once('-').unwrap_or_default();
+    let year = year.parse::<i64>().unwrap_or_default() + millis / CYCLE * 400;
+    let (seconds, _) = rest.rsplit_once('.').unwrap_or_default();
+    Ok(format!("{year:04}-{seconds}.{}", fraction(nanos.rem_euclid(1_000_000_000) as u64)))
 }
 
 /// Returns a time of day. MySQL's may be negative, or longer than a day.
