@@ -194,19 +194,7 @@ impl Only {
             (_, element) => matches!(element, TapeElement::StartList(_)),
         }
     }
-}
 
-impl ArrayDecoder for Only {
-    fn decode(&mut self, tape: &Tape<'_>, pos: &[u32]) -> Result<ArrayRef, ArrowError> {
-        let cells = self.decode_fitting(tape, pos)?;
-        match cells.as_map_opt() {
-            Some(maps) => Ok(Arc::new(with_unique_keys(maps.clone())?)),
-            None => Ok(cells),
-        }
-    }
-}
-
-impl Only {
     fn decode_fitting(&mut self, tape: &Tape<'_>, pos: &[u32]) -> Result<ArrayRef, ArrowError> {
         if pos.iter().all(|at| self.fits(tape, *at)) {
             return self.inner.decode(tape, pos);
@@ -221,5 +209,15 @@ impl Only {
         };
         let fitting: Vec<u32> = pos.iter().map(fitting).collect();
         self.inner.decode(tape, &fitting)
+    }
+}
+
+impl ArrayDecoder for Only {
+    fn decode(&mut self, tape: &Tape<'_>, pos: &[u32]) -> Result<ArrayRef, ArrowError> {
+        let cells = self.decode_fitting(tape, pos)?;
+        match cells.as_map_opt() {
+            Some(maps) => Ok(Arc::new(with_unique_keys(maps.clone())?)),
+            None => Ok(cells),
+        }
     }
 }

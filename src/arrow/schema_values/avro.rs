@@ -199,8 +199,8 @@ impl<'a, 's> Input<'a, 's> {
                     .filter(|(index, _)| index != own)
                     .for_each(|(_, other)| other.push_null());
             }
-            (Read::Json(id, depth), Store::Text(run)) => {
-                self.json(*id, &mut run.bytes, *depth)?;
+            (Read::Json(id), Store::Text(run)) => {
+                self.json(*id, &mut run.bytes, 0)?;
                 cells.done_run();
                 return Ok(());
             }

@@ -48,8 +48,8 @@ pub(super) enum Read {
     /// One field of a union's struct.
     Branch(usize, Box<Read>),
     Record(Fields),
-    /// Anything, as JSON from this depth on.
-    Json(TypeId, usize),
+    /// Anything, as JSON.
+    Json(TypeId),
     /// A union and one of its branches, as JSON.
     JsonBranch(TypeId, TypeId),
 }
@@ -213,7 +213,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
             let factor = factor.ok_or("its decimals have more digits after the point than the column")?;
             return Ok(Read::Decimal { size, factor, limit: i256::from_i128(10).wrapping_pow((*digits).into()) });
         }
-        (Some(_), _) => return if matches!(cells.store, Store::Text(_)) { Ok(Read::Json(id, 0)) } else { Err(MISFIT) },
+        (Some(_), _) => return if matches!(cells.store, Store::Text(_)) { Ok(Read::Json(id)) } else { Err(MISFIT) },
         (None, _) => {}
     }
     Ok(match (&known.kind, &mut cells.store) {
@@ -235,7 +235,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
             let DataType::Struct(fields) = &kind else { return Err(MISFIT) };
             Read::Record(record(schema, id, &Targets::new(fields), columns, &mut cells.lacks)?)
         }
-        (_, Store::Text(_)) => Read::Json(id, 0),
+        (_, Store::Text(_)) => Read::Json(id),
         _ => return Err(MISFIT),
     })
 }

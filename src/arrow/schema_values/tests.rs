@@ -67,7 +67,7 @@ fn types_that_contain_each_other_have_few_columns() {
         write!(text, " message M{level} {{ M{next} a = 1; M{next} b = 2; }}").unwrap();
     }
     let schema = parsed(SchemaType::Protobuf, &format!("{text} message M60 {{ int32 id = 1; }}"));
-    let columns = infer::columns(&schema, &[], Form::Value).unwrap();
+    let columns = columns::columns(&schema, &[], Form::Value).unwrap();
     assert_eq!(columns.len(), 2);
 }
 

@@ -1,8 +1,8 @@
 //! Whether one JSON value is valid under a schema, for values that are about to be written.
 //!
 //! Numbers are compared with all their digits. The result of each reference is kept for each part of the value, so the work
-//! is at most the size of the schema times that of the value. `format`, `$dynamicRef`, `$recursiveRef` and the patterns that
-//! `pattern.rs` cannot compile are not checked.
+//! is at most the size of the schema times that of the value. `format`, `$dynamicRef`, `$recursiveRef` and the
+//! patterns that `pattern.rs` cannot compile are not checked.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, HashSet};
