@@ -5,7 +5,7 @@
 //! then would lose records.
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_record::{Batch, BatchError, RecordView, batches};
+use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, RecordView, batches};
 
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::AppendError;
@@ -75,6 +75,23 @@ impl Log {
         if let Some(kept) = kept {
             self.append_as_follower(kept, now)?;
         }
+        Ok(())
+    }
+
+    /// Moves the log end offset up to `end` with a batch without records, as compaction leaves them. The offsets before it
+    /// are then not assigned again.
+    ///
+    /// # Errors
+    /// The log must be opened again.
+    pub fn skip_to(&mut self, end: Offset, timestamp: Timestamp, now: Timestamp) -> Result<(), AsOfError> {
+        if self.log_end_offset() >= end {
+            return Ok(());
+        }
+        let leader_epoch = self.leader_epochs().latest().unwrap_or(0);
+        let mut builder =
+            BatchBuilder::new(BatchOptions { base_offset: end - 1, leader_epoch, ..BatchOptions::default() });
+        builder.append(timestamp, None, None, std::iter::empty());
+        self.append_as_follower(Batch::parse(&builder.build()?)?.emptied(), now)?;
         Ok(())
     }
 }

@@ -112,6 +112,15 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Returns the holder of the lock at `path`, as far as it is known, or `None` if the lock is free. The file is
     /// neither created nor written, and the lock is not kept.
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>>;
+    /// Returns what a symbolic link contains; `None` if `path` is no link.
+    fn read_link(&self, _path: &Path) -> io::Result<Option<PathBuf>> {
+        Ok(None)
+    }
+    /// Gives a file or folder the permissions of `like`, and its owner and group as far as this process may. Without
+    /// `like`, only its owner keeps access.
+    fn set_access(&self, _path: &Path, _like: Option<&Path>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A file system that several modules share.

@@ -20,6 +20,8 @@ use super::fs::{Durability, FileSystem, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "meta.properties";
+/// The file that a data dir has until a restore or a fork has written all of it.
+pub const INCOMPLETE: &str = ".strandline-incomplete";
 
 /// The cluster and the broker that a log dir belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,8 +69,16 @@ impl MetaProperties {
         fs.stat(&root.join(FILE)).is_ok_and(|found| found.is_some())
     }
 
-    /// Reads the file of the log dir `root`. Returns `None` if it does not exist.
+    /// Reads the file of the log dir `root`. Returns `None` if it does not exist. A log dir with [`INCOMPLETE`] is refused.
     pub fn read(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetaProperties>, StorageError> {
+        // The log dirs of several brokers are written together.
+        let is_one_of_several = root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
+        for dir in [root].into_iter().chain(root.parent().filter(|_| is_one_of_several)) {
+            if matches!(fs.stat(&dir.join(INCOMPLETE)), Ok(Some(_))) {
+                let text = "a restore or a fork into this folder has not finished: wait for it, or repeat it";
+                return Err(StorageError::Damaged { path: dir.to_owned(), damage: Damage(text.to_owned()) });
+            }
+        }
         let path = root.join(FILE);
         match read_file(fs, &path, 64 << 10).map_err(StorageError::io("reading", &path))? {
             None => Ok(None),

@@ -184,6 +184,14 @@ impl FileSystem for FaultyFs {
         Ok(Arc::new(FaultyFile { under, path: path.into(), faults: self.faults.clone() }))
     }
 
+    fn read_link(&self, path: &Path) -> io::Result<Option<std::path::PathBuf>> {
+        self.under.read_link(path)
+    }
+
+    fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
+        self.under.set_access(path, like)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
         self.under.list(dir)
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -73,6 +73,27 @@ impl FileSystem for RealFs {
                 let is_linked = data.is_file() && data.nlink() > 1;
                 Ok(Some(Stat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) }))
             }
+        }
+    }
+
+    fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        path.is_symlink().then(|| fs::read_link(path)).transpose()
+    }
+
+    fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
+        let own = fs::metadata(path)?;
+        let mode = match like.map(fs::metadata).transpose()? {
+            None => own.mode() & !0o077,
+            Some(like) => {
+                let has_group = like.gid() == own.gid() || chown(path, None, Some(like.gid())).is_ok();
+                // Only root may give a file away.
+                let _ = chown(path, Some(like.uid()), None);
+                if has_group { like.mode() } else { like.mode() & !0o070 }
+            }
+        };
+        match mode == own.mode() {
+            true => Ok(()),
+            false => fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777)),
         }
     }
 
