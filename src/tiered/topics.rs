@@ -151,6 +151,8 @@ pub struct StoredTopics {
     /// The ids of the topics, by name. A topic that was created again has several.
     pub topics: BTreeMap<String, Vec<Uuid>>,
     clusters: BTreeMap<String, StoredCluster>,
+    /// The forks, whose topics are only taken by their id.
+    forks: BTreeMap<String, StoredCluster>,
 }
 
 impl StoredTopics {
@@ -166,15 +168,21 @@ impl StoredTopics {
             ids = vec![given.to_owned()];
         }
         let mut clusters = BTreeMap::new();
-        for id in ids {
-            let cluster = StoredCluster::read(&files, &id).await.map_err(failed)?;
+        for id in &ids {
+            let cluster = StoredCluster::read(&files, id).await.map_err(failed)?;
             if !cluster.topics.is_empty() {
-                clusters.insert(id, cluster);
+                clusters.insert(id.clone(), cluster);
             }
         }
-        let known = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
+        let known: Vec<String> = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
+        let mut forks = BTreeMap::new();
         if clusters.values().any(|cluster| !cluster.is_fork) {
-            clusters.retain(|_, cluster| !cluster.is_fork);
+            (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
+        } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
+            // The origin has deleted its topics. A fork is no substitute, because it has the records of a trial.
+            return Err(TopicsError::Cluster { url: url.to_owned(), known });
+        } else if cluster_id.is_none() && !known.is_empty() {
+            tracing::warn!("{url} has only the segments of {}", known.join(", "));
         }
         let is_first = |cluster: &&StoredCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
         if clusters.values().filter(is_first).count() > 1
@@ -190,13 +198,13 @@ impl StoredTopics {
         for (topic, id) in clusters.values().flat_map(|cluster| &cluster.topics) {
             topics.entry(topic.clone()).or_default().push(*id);
         }
-        Ok(StoredTopics { files, cluster_id, topics, clusters })
+        Ok(StoredTopics { files, cluster_id, topics, clusters, forks })
     }
 
     /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
     ///
     /// # Errors
-    /// [`TopicsError::Read`]; [`TopicsError::Cluster`] if the topic has gone on in several clusters.
+    /// [`TopicsError::Read`]; [`TopicsError::Cluster`] if the topic has gone on in several clusters, or only in forks.
     pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, TopicsError> {
         let failed = |source| TopicsError::Read { url: self.files.url(), source };
         let mut lives = Vec::new();
@@ -221,7 +229,15 @@ impl StoredTopics {
         let newest: Vec<&Life> =
             self.clusters.keys().filter_map(newest_in).filter(|life| !is_continued(life)).collect();
         let life = match newest[..] {
-            [] => return Ok(None),
+            [] => {
+                let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
+                let known: Vec<String> = forks.map(|(id, fork)| fork.describe(id)).collect();
+                return if known.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(TopicsError::Cluster { url: self.files.url(), known })
+                };
+            }
             [only] => only,
             _ => {
                 let has = |id: &String| newest.iter().any(|life| life.name.cluster_id == *id);
