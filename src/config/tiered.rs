@@ -1,5 +1,6 @@
 //! The rules for topics with tiered storage, and their limits for the part on the brokers' disks.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::values::Values;
@@ -20,7 +21,7 @@ pub fn local_retention(values: &Values) -> (i64, i64) {
 /// The value of `remote.log.restore.from`: the life of a topic that a fork or a restored topic continues.
 ///
 /// ```text
-/// FOLDER@EPOCH[:END,END,...[:fork][:complete]]
+/// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
@@ -34,6 +35,35 @@ pub struct Origin {
     pub is_fork: bool,
     /// Whether the new life began with all records on its disks, and so uses no segment of its origin.
     pub is_complete: bool,
+    /// The rows of the origin's table before `ends` that the new life lacks.
+    pub undone: Undone,
+}
+
+/// The records before the ends of an [`Origin`] that its table may have, although they do not count in the new life.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Undone {
+    /// By partition, the first offset of the transactions that the new life has aborted. The origin may have committed them.
+    pub aborted: BTreeMap<i32, i64>,
+    /// The time as of which the new life was restored.
+    pub as_of: Option<i64>,
+    /// By partition, the offset from which the log lacks the records up to its end. Only the timestamps of their rows show
+    /// whether they are older than `as_of`.
+    pub unknown: BTreeMap<i32, i64>,
+}
+
+/// Parses `PARTITION/OFFSET,...`.
+fn parse_offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
+    let pair = |text: &str| {
+        let (partition, offset) = text.split_once('/')?;
+        Some((partition.parse().ok()?, offset.parse().ok().filter(|offset| *offset >= 0)?))
+    };
+    text.split(',').map(pair).collect()
+}
+
+/// Writes a part that [`parse_offsets`] reads, unless it is empty.
+fn write_offsets(f: &mut fmt::Formatter<'_>, name: &str, offsets: &BTreeMap<i32, i64>) -> fmt::Result {
+    let pairs: Vec<String> = offsets.iter().map(|(partition, offset)| format!("{partition}/{offset}")).collect();
+    if pairs.is_empty() { Ok(()) } else { write!(f, ":{name}={}", pairs.join(",")) }
 }
 
 impl Origin {
@@ -47,11 +77,15 @@ impl Origin {
             Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
             None => None,
         };
-        let mut origin = Origin { folder: folder.to_owned(), epoch, ends, is_fork: false, is_complete: false };
+        let (folder, undone) = (folder.to_owned(), Undone::default());
+        let mut origin = Origin { folder, epoch, ends, is_fork: false, is_complete: false, undone };
         for flag in parts {
-            match flag {
-                "fork" => origin.is_fork = true,
-                "complete" => origin.is_complete = true,
+            match flag.split_once('=') {
+                None if flag == "fork" => origin.is_fork = true,
+                None if flag == "complete" => origin.is_complete = true,
+                Some(("aborted", offsets)) => origin.undone.aborted = parse_offsets(offsets)?,
+                Some(("as-of", time)) => origin.undone.as_of = Some(time.parse().ok()?),
+                Some(("unknown", offsets)) => origin.undone.unknown = parse_offsets(offsets)?,
                 _ => return None,
             }
         }
@@ -73,15 +107,42 @@ impl fmt::Display for Origin {
         write!(f, ":{}", ends.first().unwrap_or(&0))?;
         ends.iter().skip(1).take(count).try_for_each(|end| write!(f, ",{end}"))?;
         let flags = [(self.is_fork, ":fork"), (self.is_complete, ":complete")];
-        flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))
+        flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))?;
+        write_offsets(f, "aborted", &self.undone.aborted)?;
+        self.undone.as_of.iter().try_for_each(|time| write!(f, ":as-of={time}"))?;
+        write_offsets(f, "unknown", &self.undone.unknown)
     }
+}
+
+/// Checks that a new topic does not get the records of another one, because its configs were copied from a forked or restored
+/// topic.
+///
+/// # Errors
+/// A sentence for a value of `remote.log.restore.from` that `topics restore` does not set for this topic.
+pub fn check_new_origin(name: &str, origin: &Origin) -> Result<(), String> {
+    // The folder ends with a hyphen and the 22 characters of a topic id.
+    let named = origin.folder.rsplit('/').next().and_then(|last| last.get(..last.len().checked_sub(23)?));
+    if origin.ends.is_none() || named == Some(name) && !origin.is_fork && !origin.is_complete {
+        return Ok(());
+    }
+    Err(format!(
+        "remote.log.restore.from of topic {name:?} is that of another topic, whose records it would get from {}: leave it \
+         out, because only forks and restores set it",
+        origin.folder
+    ))
 }
 
 /// Checks that a topic does not lose the records in the object store by accident.
 ///
 /// # Errors
-/// A sentence for a topic that is no longer tiered, although its records in the store are to be kept.
+/// A sentence for a topic that gets another origin, or is no longer tiered although its records in the store are to be kept.
 pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
+    let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
+    if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
+        return Err(
+            "remote.log.restore.from is read-only: leave it out, because only forks and restores set it".to_owned()
+        );
+    }
     let ends = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
     if !ends || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
         return Ok(());

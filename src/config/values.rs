@@ -303,7 +303,9 @@ impl Values {
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
         };
         let value = value.filter(|_| !def.is_sensitive());
-        Some(Described { def, value, source, read_only: def.is_read_only(), synonyms })
+        // Tools that copy the configs of a topic leave out those that are read-only.
+        let read_only = def.is_read_only() || def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name();
+        Some(Described { def, value, source, read_only, synonyms })
     }
 
     /// Returns all keys that DescribeConfigs lists, sorted by name. The values of passwords are left out.

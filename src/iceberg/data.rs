@@ -18,10 +18,10 @@ use parquet::file::metadata::ParquetMetaData;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::schema::types::ColumnPath;
 
-use super::IcebergError;
 use super::manifest::{ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
 use super::schema::{FIELD_ID, Plain, Schema, Type};
+use super::{IcebergError, RowLimits};
 
 /// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
 const MOST_OPEN: usize = 16;
@@ -232,13 +232,13 @@ pub fn merge(files: Vec<Bytes>, schema: Schema, by: Partitioning, full: usize) -
     rewrite(files, DataWriter::new(schema, by, full), Ok)
 }
 
-/// Writes those rows of a data file to new ones whose offsets are before the end of their partition in `ends`.
+/// Writes those rows of a data file to new ones that are within `limits`.
 ///
 /// # Errors
 /// [`IcebergError::Parquet`] if the file is damaged.
 pub fn rows_before(
     file: Bytes,
-    ends: &BTreeMap<i32, i64>,
+    limits: &RowLimits,
     schema: Schema,
     by: Partitioning,
     full: usize,
@@ -249,7 +249,16 @@ pub fn rows_before(
         let missing = || ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned());
         let (partitions, offsets) = partitions.zip(offsets).ok_or_else(missing)?;
         let rows = (0u32..).zip(partitions.values().iter().zip(offsets.values()));
-        let rows = rows.filter(|(_, (partition, offset))| ends.get(partition).is_some_and(|end| *offset < end));
+        let times =
+            batch.column_by_name("timestamp").and_then(|column| column.as_primitive_opt::<TimestampMicrosecondType>());
+        let time =
+            |row: usize| times.filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000));
+        let rows = rows.filter(|(row, (partition, offset))| {
+            let is_older =
+                |(from, limit): &(i64, i64)| *offset < from || time(*row as usize).is_none_or(|time| time < *limit);
+            limits.ends.get(partition).is_some_and(|end| *offset < end)
+                && limits.older.get(partition).is_none_or(is_older)
+        });
         take_record_batch(&batch, &rows.map(|(row, _)| row).collect::<UInt32Array>())
     })
 }

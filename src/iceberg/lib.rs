@@ -26,6 +26,15 @@ pub mod metadata;
 pub mod rest;
 pub mod schema;
 
+/// A selection of a table's rows.
+#[derive(Debug, Clone, Default)]
+pub struct RowLimits {
+    /// By partition, the offset before which rows are selected. Other partitions have no selected rows.
+    pub ends: std::collections::BTreeMap<i32, i64>,
+    /// By partition, an offset and a time in milliseconds: from this offset on, only older rows are selected.
+    pub older: std::collections::BTreeMap<i32, (i64, i64)>,
+}
+
 /// Why a table cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum IcebergError {

@@ -60,7 +60,7 @@ pub fn merge(_: Vec<Bytes>, _: Schema, _: Partitioning, _: usize) -> Result<Vec<
 /// Fails with [`IcebergError::NotBuilt`].
 pub fn rows_before(
     _: Bytes,
-    _: &BTreeMap<i32, i64>,
+    _: &super::RowLimits,
     _: Schema,
     _: Partitioning,
     _: usize,

@@ -7,6 +7,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::LogReader;
 use strandline_log::as_of::AsOfError;
 use strandline_log::fs::SharedFs;
+use strandline_metadata::ResourceType;
 use strandline_record::{Batch, EndTxnMarker, batches};
 
 use super::assemble::{Assembled, CopyError, open_log};
@@ -15,6 +16,8 @@ use super::assemble::{Assembled, CopyError, open_log};
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
 /// How much of a log is read at a time.
 const READ: usize = 4 << 20;
+/// The maximum size of a decompressed batch.
+const LIMIT: usize = 256 << 20;
 
 /// Calls `visit` for each batch from `offset` on.
 fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), AsOfError> {
@@ -48,10 +51,40 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, AsOf
     Ok(has_gaps)
 }
 
+/// Returns the offset after the last record before `end`, or 0 if the log has none.
+fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, AsOfError> {
+    // Most logs have the record before the end, so the search begins there.
+    let (mut from, mut step) = (end, 1);
+    while from > reader.log_start_offset() {
+        let (mut offset, mut found) = (end.saturating_sub(step).max(reader.log_start_offset()), None);
+        (from, step) = (offset, step.saturating_mul(16));
+        while offset < end {
+            let records = reader.read(offset, READ, Offset::MAX, true)?.records;
+            if records.is_empty() {
+                break;
+            }
+            for batch in batches(&records) {
+                let batch = batch?;
+                offset = batch.next_offset();
+                if batch.base_offset() >= end {
+                    break;
+                }
+                for record in batch.body(LIMIT)?.iter() {
+                    found = Some(record?.offset + 1).filter(|after| *after <= end).or(found);
+                }
+            }
+        }
+        if let Some(found) = found {
+            return Ok(found);
+        }
+    }
+    Ok(0)
+}
+
 impl Assembled {
     /// Cuts all logs at a moment. Returns what the groups and transactions of the copy need to know of it.
     pub(super) fn cut_at(&mut self, fs: &SharedFs, moment: Timestamp, now: Timestamp) -> Result<AsOf, CopyError> {
-        let (mut as_of, remote) = (AsOf::default(), self.remote_ranges(fs.as_ref())?);
+        let (mut as_of, remote) = (AsOf { moment, ..AsOf::default() }, self.remote_ranges(fs.as_ref())?);
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for id in self.unchecked.clone() {
             let dir = self.root.join(id.to_string());
@@ -64,10 +97,18 @@ impl Assembled {
                 return Err(CopyError::RemoteMoment { partition: id, offset: first });
             }
             as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
-            if let Some(cut) = cut.filter(|_| AsOf::is_truncated(&id.topic)) {
-                if let Some(cause) = self.loss(&id, &reader, start, cut).map_err(fail)? {
-                    lost.entry(cause).or_default().insert(id.topic.clone());
+            let (is_internal, parted) = (id.topic.starts_with("__"), cut.unwrap_or(reader.log_end_offset()));
+            let known = after_last_record(&reader, parted).map_err(fail)?;
+            if known < parted {
+                as_of.unknown.insert(id.clone(), known);
+            }
+            if let Some(cause) = self.loss(&id, &reader, start, parted).map_err(fail)? {
+                match is_internal {
+                    true => _ = as_of.lossy.insert(id.clone()),
+                    false => _ = lost.entry(cause).or_default().insert(id.topic.clone()),
                 }
+            }
+            if let Some(cut) = cut.filter(|_| AsOf::is_truncated(&id.topic)) {
                 as_of.add_later(&id, &reader, cut)?;
                 let note_outcome = |batch: &Batch<'_>| {
                     if let Some(committed) = outcome(batch) {
@@ -80,6 +121,10 @@ impl Assembled {
                 match cut <= start {
                     true => log.truncate_fully_and_start_at(start, now)?,
                     false => log.cut_to(cut, now).map_err(fail)?,
+                }
+                // The same holds for compacted records, which a table may have.
+                if !is_internal {
+                    log.skip_to(cut, moment.saturating_sub(1), now).map_err(fail)?;
                 }
             }
             let since = reader.offset_for_timestamp(moment.saturating_sub(LONGEST_TRANSACTION));
@@ -113,14 +158,12 @@ impl Assembled {
         start: Offset,
         cut: Offset,
     ) -> Result<Option<&'static str>, AsOfError> {
-        // A group without an offset of that time gets its later one.
-        if id.topic.starts_with("__") {
-            return Ok(None);
-        }
-        let is_compacted =
-            self.image.topic_config(&id.topic, "cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+        let default = || self.image.configs(ResourceType::Broker, "")?.get("log.cleanup.policy").map(String::as_str);
+        let policy = self.image.topic_config(&id.topic, "cleanup.policy").or_else(default);
+        let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
         // A snapshot that was read through the protocol does not know how far compaction had come.
-        let has_passed = self.cleaned.get(id).map_or(is_compacted, |to| *to > cut && *to > start);
+        let has_passed =
+            self.cleaned.get(id).map_or(is_compacted && cut < reader.log_end_offset(), |to| *to > cut && *to > start);
         if has_passed && has_gaps(reader, start, cut)? {
             return Ok(Some("compaction has removed the values of keys that were written again later"));
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | it owns nothing of its origin | a cluster id of its own, and so folders of its own for remote segments and tables |
 //! | it records its origin | `remote.log.restore.from` of each tiered topic and table: the origin's folder and the offsets |
+//! | it records what it has undone | in the same config, because the origin's table may have those records |
 //! | counters never go back | leader epochs and producer ids are above those in the logs |
 //! | no transaction stays open | each one gets its markers |
 //! | positions are inside the logs | those of consumer, streams and share groups are limited to the ends |
@@ -16,7 +17,7 @@ use std::ops::Range;
 
 use strandline_broker::{AsOf, Unsettled, is_tiered, settle};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
-use strandline_config::tiered::Origin;
+use strandline_config::tiered::{Origin, Undone};
 use strandline_config::{Values, topic as key};
 use strandline_log::checkpoint::Offsets;
 use strandline_log::fs::{FileSystem, SharedFs};
@@ -84,6 +85,7 @@ pub fn origin_in_store(name: &str, topic: &StoredTopic) -> Origin {
         ends: Some((0..count).map(end).collect()),
         is_fork: false,
         is_complete: false,
+        undone: Undone::default(),
     }
 }
 
@@ -127,7 +129,7 @@ impl Assembled {
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
         self.image.set_next_producer_id(settled.next_producer_id)?;
-        self.record_origins(fs.as_ref(), lineage, &continued)?;
+        self.record_origins(fs.as_ref(), lineage, &continued, &settled.aborted)?;
         Ok(Uuid::random().to_string())
     }
 
@@ -137,6 +139,7 @@ impl Assembled {
         fs: &dyn FileSystem,
         lineage: &Lineage<'_>,
         continued: &Offsets,
+        aborted: &Offsets,
     ) -> Result<(), CopyError> {
         let (image, remote) = (&self.image, self.remote_ranges(fs)?);
         let mut changes = Vec::new();
@@ -163,7 +166,17 @@ impl Assembled {
                         .map_or(end, |known| known.min(end))
                 }
             };
+            let own = |offsets: &Offsets| -> BTreeMap<i32, Offset> {
+                ids().filter_map(|id| Some((id.partition, *offsets.get(&id)?))).collect()
+            };
+            let unknown = lineage.as_of.map(|as_of| own(&as_of.unknown)).unwrap_or_default();
+            let as_of = lineage.as_of.filter(|_| !unknown.is_empty()).map(|as_of| as_of.moment);
+            let mut undone = Undone { aborted: own(aborted), as_of, unknown };
+            for (index, first) in earlier.iter().flat_map(|earlier| &earlier.undone.aborted) {
+                undone.aborted.entry(*index).and_modify(|known| *known = *first.min(known)).or_insert(*first);
+            }
             let origin = Origin {
+                undone,
                 epoch: topic.partitions.iter().map(|partition| partition.leader_epoch).min().unwrap_or(0),
                 ends: Some(ids().map(end).collect()),
                 is_fork: lineage.is_fork,

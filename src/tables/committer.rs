@@ -7,6 +7,7 @@
 //! same records again, and leaves out those that the second table has by its own offsets.
 
 mod inherit;
+mod modes;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,9 @@ use super::folder::{Folder, Result, TableError};
 use super::source::{Reached, Readable};
 use super::table::{Change, Table, commit_name};
 use super::{BAD_TABLE, KEY_VALUE, Tables};
+
+pub(super) use inherit::Heir;
+use modes::Modes;
 
 /// The tables of a topic.
 #[derive(Debug)]
@@ -87,6 +91,18 @@ impl TopicTables {
     /// Returns whether records that cannot be read are dropped.
     pub(super) fn drops_bad(&self) -> bool {
         self.bad.is_none()
+    }
+
+    /// Returns `iceberg.mode`, with a suffix if records are dropped in it.
+    fn full_mode(&self, mode: &str) -> String {
+        if self.drops_bad() && mode != KEY_VALUE { format!("{mode},drop") } else { mode.to_owned() }
+    }
+
+    /// Notes the mode of the next records. It is stored with the next commit.
+    pub(super) fn continue_in(&mut self, mode: &str) {
+        let mut modes = Modes::of(&self.table.metadata);
+        modes.continue_in(&self.full_mode(mode), self.table.metadata.offsets());
+        modes.store(&mut self.table.metadata);
     }
 
     /// Returns the columns of the topic's table.

@@ -32,7 +32,7 @@ mod upkeep;
 mod values;
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -53,7 +53,7 @@ use strandline_metadata::{Image, ResourceType, plan};
 use strandline_store::{self as store, Options, Store};
 use tokio::sync::Semaphore;
 
-use committer::{TopicTables, open_table};
+use committer::{Heir, TopicTables, open_table};
 use fill::Values as ValueColumns;
 use folder::{Folder, TableError};
 
@@ -101,6 +101,7 @@ struct Led {
     mode: String,
     by: Partitioning,
     drops_bad: bool,
+    is_compacted: bool,
 }
 
 /// Checks the options for readers and for the other catalog.
@@ -168,6 +169,7 @@ impl Tables {
             mode: values.get(key::ICEBERG_MODE),
             by: Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC)),
             drops_bad: values.get(key::ICEBERG_INVALID_RECORD_ACTION) == "drop",
+            is_compacted: values.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "compact"),
         })
     }
 
@@ -231,7 +233,14 @@ impl Tables {
                 let table = open_table(Folder::of(store, &self.node.cluster_id, &name), &led.mode, led.by, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
-                opened.inherit(store, origin, &self.node.shutdown, now).await?;
+                if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
+                    let partitions =
+                        self.partitions_of(&led.name, led.id, &led.leaders, &BTreeMap::new(), &stop).await?;
+                    let ranges = partitions.iter().filter(|_| !led.is_compacted).map(|partition| partition.range);
+                    let complete_from = ranges.map(|range| (range.partition, range.start)).collect();
+                    let heir = Heir { origin, mode: &led.mode, complete_from };
+                    opened.inherit(store, heir, &self.node.shutdown, now).await?;
+                }
                 tables.insert(opened)
             }
         };
@@ -242,6 +251,7 @@ impl Tables {
             "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
             _ => ValueColumns::Bytes,
         };
+        tables.continue_in(&led.mode);
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
         self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
         tables.send_to_external(self, &led.name).await;

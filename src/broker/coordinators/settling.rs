@@ -12,7 +12,7 @@
 
 mod positions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -75,6 +75,7 @@ struct Settling<'a> {
     /// The logs that were opened.
     logs: BTreeMap<TopicPartition, Log>,
     next_producer_id: ProducerId,
+    aborted: Offsets,
     notes: Vec<String>,
 }
 
@@ -83,6 +84,12 @@ struct Settling<'a> {
 pub struct AsOf {
     /// The first offset that was written at the moment or later, of each log that has one.
     pub cuts: Offsets,
+    /// The moment.
+    pub moment: Timestamp,
+    /// The offset from which a log lacks all records up to its cut or its end, because they were compacted or deleted.
+    pub unknown: Offsets,
+    /// The partitions of internal topics that may lack records of the moment.
+    pub lossy: BTreeSet<TopicPartition>,
     /// The time and the producer epoch of the last commit marker of each producer.
     pub committed: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
     /// The first later marker of each producer in each partition: whether it is a commit, and its producer epoch.
@@ -166,6 +173,8 @@ pub struct Settled {
     pub epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     /// The first producer id that was not assigned yet.
     pub next_producer_id: ProducerId,
+    /// The first offset of the transactions that were aborted here, of each log that had any.
+    pub aborted: Offsets,
     /// A sentence for each group that is not as it was at the moment.
     pub notes: Vec<String>,
 }
@@ -201,13 +210,19 @@ impl<'a> Settling<'a> {
             now,
             logs: BTreeMap::new(),
             next_producer_id: image.next_producer_id(),
+            aborted: Offsets::new(),
             notes: Vec::new(),
         }
     }
 
     /// Closes all logs.
     fn close(self) -> Result<Settled, SettleError> {
-        let mut settled = Settled { next_producer_id: self.next_producer_id, notes: self.notes, ..Settled::default() };
+        let mut settled = Settled {
+            next_producer_id: self.next_producer_id,
+            aborted: self.aborted,
+            notes: self.notes,
+            ..Settled::default()
+        };
         for (partition, mut log) in self.logs {
             log.close_unsynced(self.now)?;
             if let Some((last, _)) = log.producers().describe().last() {
@@ -382,14 +397,16 @@ impl<'a> Settling<'a> {
         let (now, epoch) = (self.now, self.epoch(partition));
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let producer = log.producers().get(end.producer.id);
-        if producer.is_none_or(|producer| producer.current_txn_first_offset.is_none()) {
-            return Ok(());
-        }
+        let Some(first) = producer.and_then(|producer| producer.current_txn_first_offset) else { return Ok(()) };
         // A cut at a moment keeps all records before a marker that is older than the moment.
         let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
         let now = newest.map_or(now, |newest| now.max(newest.timestamp));
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
         let admission = Admission { origin: Origin::Coordinator, guard: Guard::Open, transaction_version: end.version };
-        log.append(batch, epoch, admission, now).map(drop).map_err(|error: AppendError| fail(error.to_string()))
+        log.append(batch, epoch, admission, now).map_err(|error: AppendError| fail(error.to_string()))?;
+        if !end.committed {
+            self.aborted.entry(partition.clone()).and_modify(|known| *known = first.min(*known)).or_insert(first);
+        }
+        Ok(())
     }
 }

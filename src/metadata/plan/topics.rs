@@ -67,8 +67,12 @@ pub fn create_topic(image: &Image, request: &CreateTopic, broker: &Arc<Values>) 
     let assignments = assign(image, request, broker)?;
     let values = Values::topic(&request.name, broker.clone(), &request.configs)?;
     // The records of a restored topic have the epochs of their leaders, and new ones must have later epochs.
-    let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM);
-    let first_epoch = origin.as_deref().and_then(tiered::Origin::parse).map_or(0, |origin| origin.epoch);
+    let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::Origin::parse);
+    let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
+    if let Some(origin) = &origin {
+        tiered::check_new_origin(&request.name, origin)
+            .map_err(|sentence| Refusal::new(ErrorCode::INVALID_CONFIG, sentence))?;
+    }
 
     let id = Uuid::random();
     let name = Str::from(request.name.as_str());

@@ -17,7 +17,14 @@ fn life(cluster_id: &str) -> PartitionName {
 }
 
 fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> Origin {
-    Origin { folder: of.topic_folder(), epoch: 1, ends: Some(vec![end]), is_fork, is_complete: false }
+    Origin {
+        folder: of.topic_folder(),
+        epoch: 1,
+        ends: Some(vec![end]),
+        is_fork,
+        is_complete: false,
+        undone: Default::default(),
+    }
 }
 
 impl World {

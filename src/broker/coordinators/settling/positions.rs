@@ -84,12 +84,25 @@ impl Settling<'_> {
                 !known.contains_key(key) && partition_for(&key.0, count) == index && copy.ends.contains_key(&key.1)
             };
             let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later).filter(|(key, _)| is_new(key));
+            let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy.contains(&partition));
+            let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            for ((group, id), _) in later.clone().filter(|_| is_lossy) {
+                lost.entry(group).or_default().push(id.to_string());
+            }
             let later = later.filter_map(|(key, offset)| offset.map(|offset| (key, offset)));
             let limited = |((group, id), offset): (&(String, TopicPartition), Offset)| {
                 offset_record(group, (id.clone(), offset.min(end(id)), String::new()), self.now)
             };
             let changed: Vec<Record> = ahead.chain(later).map(limited).collect();
             self.append_all::<GroupShard>(&partition, &changed)?;
+            self.notes.extend(lost.into_iter().map(|(group, ids)| {
+                format!(
+                    "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
+                     time: set them before it starts",
+                    ids.join(", "),
+                    OFFSETS.name
+                )
+            }));
         }
         Ok(())
     }
