@@ -215,7 +215,8 @@ impl Broker {
         let replicas = Arc::new(opening.await?);
         let for_segments = object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
         if for_segments.is_none() {
-            metadata.read(tiered::check_topics).map_err(OpenError::Unsupported)?;
+            let fs = replicas.dir().handles().fs().as_ref();
+            metadata.read(|image| tiered::check_topics(image, fs, replicas.root())).map_err(OpenError::Unsupported)?;
         }
         let remote_segments = match for_segments {
             Some(store) => {

@@ -21,13 +21,15 @@ mod tests;
 mod traffic;
 
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_config::{Values, broker as key, topic as topic_key};
-use strandline_log::fs::SharedFs;
-use strandline_metadata::{Image, ResourceType};
+use strandline_log::checkpoint;
+use strandline_log::fs::{FileSystem, SharedFs};
+use strandline_metadata::Image;
 use strandline_replica::Partition;
 use strandline_store::Store;
 use strandline_tiered::{Files, RemoteLogManager, RemoteState};
@@ -77,17 +79,37 @@ pub fn is_tiered(image: &Image, topic: &str) -> bool {
     image.topic_config(topic, topic_key::REMOTE_STORAGE_ENABLE.name()) == Some("true")
 }
 
-/// Checks that a broker without an object store has no tiered topics, whose remote records it could not read.
+/// Checks that a broker without an object store has no tiered topics, whose remote records it could not read. A topic from a
+/// snapshot passes as long as the log dir `root` has all its records.
 ///
 /// # Errors
 /// A sentence with such a topic.
-pub(super) fn check_topics(image: &Image) -> Result<(), String> {
-    match image.configured(ResourceType::Topic).find(|topic| is_tiered(image, topic)) {
-        None => Ok(()),
-        Some(topic) => Err(format!(
-            "topic {topic} has remote records in an object store: set remote.log.storage.system.enable=true and object.store.url"
-        )),
+pub(super) fn check_topics(image: &Image, fs: &dyn FileSystem, root: &Path) -> Result<(), String> {
+    const NEEDED: &str = "set remote.log.storage.system.enable=true and object.store.url";
+    let mut tiered = image.topics().filter(|topic| is_tiered(image, &topic.name)).peekable();
+    if tiered.peek().is_none() {
+        return Ok(());
     }
+    let starts = checkpoint::read(fs, root, checkpoint::LOG_START).unwrap_or_default();
+    for topic in tiered {
+        let name = topic.name.as_str();
+        let is_local = |(index, _)| {
+            let id = TopicPartition::new(name, index);
+            let files = fs.list(&root.join(id.to_string())).unwrap_or_default();
+            let first = files.iter().filter_map(|file| file.name.strip_suffix(".log")?.parse::<Offset>().ok()).min();
+            first.unwrap_or(0) <= starts.get(&id).copied().unwrap_or(0)
+        };
+        if !image.origin_of(name).is_some_and(|origin| origin.is_complete)
+            || !(0..).zip(&topic.partitions).all(is_local)
+        {
+            return Err(format!("topic {name} is tiered, and may have remote records in an object store: {NEEDED}"));
+        }
+        tracing::warn!(
+            "topic {name} keeps all records on the brokers without retention, because this cluster has no tiered storage: \
+             {NEEDED}, or give the topic remote.storage.enable=false and remote.log.delete.on.disable=true"
+        );
+    }
+    Ok(())
 }
 
 impl std::fmt::Debug for RemoteSegments {
