@@ -9,6 +9,8 @@
 //! ```
 //! If a partition has no leader at the cut, because a broker has just died, the steps are repeated when there is one.
 
+mod warehouse;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +24,8 @@ use strandline_controller::{Voter, read_metadata};
 use strandline_log::fs::{Durability, SharedFs};
 use strandline_metadata::Image;
 use strandline_snapshot::{
-    Assembled, CopyError, CopySpec, Lineage, Parts, Target, assemble, distribute, identity, sync_all,
+    Assembled, CopyError, CopySpec, Destination, Lineage, Parts, Target, WAREHOUSE, assemble, clear, distribute,
+    identity,
 };
 use strandline_store::{self as store, Store};
 use strandline_tiered::Files;
@@ -33,6 +36,7 @@ use super::local::{LocalCluster, LocalError, Member, voters};
 use super::network::Network;
 use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
+use warehouse::Warehouses;
 
 /// How long to wait for the leader of a partition.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -102,7 +106,7 @@ impl LocalCluster {
 
     async fn delete_from_store(&self, values: &Values) -> Result<(), LocalError> {
         let Some(url) = values.get(key::OBJECT_STORE_URL) else { return Ok(()) };
-        // A store in the data dir of the origin may be gone, and opening it would create its folder.
+        // The folder of the store may be gone, and opening it would create its folder.
         if !url.contains("://") && matches!(self.file_system().stat(Path::new(&url)), Ok(None)) {
             return Ok(());
         }
@@ -125,6 +129,8 @@ impl LocalCluster {
     /// [`LocalError::Copy`], [`LocalError::Start`].
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
         let is_alone = self.members.len() == 1;
+        let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
+        let destination = in_place(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
@@ -132,15 +138,23 @@ impl LocalCluster {
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: true, as_of: None };
         let files = self.store_for(&copy).await?;
         let cluster_id = in_place(|| copy.begin_life(&fs, &lineage, &values, now))?;
-        if let Some(files) = files {
-            copy.share_remote_segments(&files, &cluster_id, true).await?;
+        if let Some(files) = &files {
+            copy.share_remote_segments(files, &cluster_id, true).await?;
         }
-        let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
+        let warehouse = self.members[0].settings.warehouse.as_deref();
+        if let Some(from) = warehouse {
+            let stores =
+                Warehouses { fs: fs.as_ref(), from, to: &dir.join(WAREHOUSE), origin: &origin, fork: &cluster_id };
+            stores.fill(files.as_ref(), &copy.image).await?;
+        }
         let changes = Changes::default();
         let (mut members, mut targets) = (Vec::new(), Vec::new());
         for member in &self.members {
             let root = if is_alone { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
             let mut settings = member.settings.of_copy(&cluster_id, &root);
+            if warehouse.is_some() {
+                settings = settings.with_store_in(dir);
+            }
             if let Some(clock) = &options.clock {
                 settings.clock = clock.clone();
             }
@@ -162,17 +176,13 @@ impl LocalCluster {
         let finish = |founders: Vec<Voter>| -> Result<Vec<Voter>, LocalError> {
             if let ([target], true) = (targets.as_slice(), is_alone) {
                 copy.finish(fs.as_ref(), target, &founders, durability, now)?;
-                if options.durable {
-                    sync_all(fs.as_ref(), dir)?;
-                }
+                destination.complete()?;
                 // A single broker is its own controller.
                 return Ok(Vec::new());
             }
             distribute(fs.as_ref(), &copy, &targets, &founders, durability, now)?;
             fs.remove_dir_all(&staged).map_err(|source| CopyError::File { path: staged.clone(), source })?;
-            if options.durable {
-                sync_all(fs.as_ref(), dir)?;
-            }
+            destination.complete()?;
             Ok(founders)
         };
         LocalCluster::of(members, changes, |bound| in_place(|| finish(founders(bound, &targets)))).await
@@ -197,7 +207,7 @@ impl LocalCluster {
             let fs = self.file_system();
             match in_place(|| assemble(&fs, root, &image, &parts, &spec)) {
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
-                    fs.remove_dir_all(root).map_err(|source| CopyError::File { path: root.to_owned(), source })?;
+                    clear(fs.as_ref(), root)?;
                     self.clock.sleep(REST).await;
                 }
                 assembled => return Ok(assembled?),

@@ -55,6 +55,8 @@ pub struct BrokerSettings {
     /// The address of its HTTP server.
     pub(super) http: Option<String>,
     pub(super) process: Option<Vec<OsString>>,
+    /// The object store, if it belongs to the data dir of the cluster.
+    pub(super) warehouse: Option<std::path::PathBuf>,
 }
 
 impl Default for BrokerSettings {
@@ -79,6 +81,7 @@ impl BrokerSettings {
             has_metrics: false,
             http: None,
             process: None,
+            warehouse: None,
         }
     }
 
@@ -149,6 +152,14 @@ impl BrokerSettings {
     /// Uses another file system.
     pub fn with_file_system(mut self, file_system: Arc<dyn FileSystem>) -> BrokerSettings {
         self.file_system = file_system;
+        self
+    }
+
+    /// Uses a folder in the data dir of the cluster as its object store. A fork then gets a store in its own data dir.
+    pub fn with_store_in(mut self, data_dir: &Path) -> BrokerSettings {
+        let warehouse = data_dir.join(strandline_snapshot::WAREHOUSE);
+        self.set("object.store.url", &warehouse.to_string_lossy());
+        self.warehouse = Some(warehouse);
         self
     }
 

@@ -33,6 +33,7 @@ impl LocalCluster {
         let node = if is_alone { self.members[0].id } else { default_node() };
         let selection = Selection { topics, only: (!is_alone).then_some(node), earlier };
         let mut copy = self.copy_to(&workspace.folder(), &selection).await?;
+        copy.note_defaults(&values);
         if let Some(files) = self.store_for(&copy).await? {
             copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;
         }

@@ -113,6 +113,8 @@ pub struct Assembled {
     pub(super) unchecked: Vec<TopicPartition>,
     /// A sentence for each way in which the copy differs from its origin.
     pub(super) notes: Vec<String>,
+    /// The properties of the origin's brokers that keep records longer.
+    pub(super) defaults: BTreeMap<String, String>,
 }
 
 /// Opens or creates the log of a partition in a copy.
@@ -235,8 +237,8 @@ impl Assembled {
     /// Returns the copy in the folder `root`, which has no logs yet.
     pub(super) fn new(image: Image, root: &Path) -> Assembled {
         let (ends, starts, cleaned) = Default::default();
-        let (replicas, unchecked, notes) = Default::default();
-        Assembled { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes }
+        let (replicas, unchecked, notes, defaults) = Default::default();
+        Assembled { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes, defaults }
     }
 
     /// Returns whether a broker has a replica of the partition.

@@ -65,7 +65,7 @@ pub enum FetchedError {
     Record {
         /// The partition.
         partition: TopicPartition,
-        /// The offset of the batch.
+        /// The offset of the record, or of its batch.
         offset: Offset,
         /// What is wrong.
         problem: String,
@@ -148,7 +148,7 @@ impl Fetched<'_> {
             let source =
                 FetchSource::new(self.admin.network().clone(), &topic.name, self.admin.timeout()).with_id(topic.id);
             for range in ranges {
-                self.add_records(&source, TopicPartition::new(&*topic.name, range.partition), id, range, mask)?;
+                self.add_partition(&source, TopicPartition::new(&*topic.name, range.partition), id, range, mask)?;
             }
         }
         if let Some(mask) = mask {
@@ -183,13 +183,49 @@ impl Fetched<'_> {
             }))?;
         }
         for (_, configs) in described {
-            for config in configs?.into_iter().filter(|config| config.source == OF_TOPIC) {
-                image.set_config((ResourceType::Topic, &topic.name), &config.name, config.value.as_deref())?;
+            for config in configs? {
+                let (name, value) = (&config.name, config.value.as_deref());
+                if config.source == OF_TOPIC {
+                    self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
+                } else if let Some(value) = value {
+                    self.copy.note_default(name, value);
+                }
             }
         }
         let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
         self.copy.replicas.insert(topic.name.to_string(), replicas);
         Ok(id)
+    }
+
+    /// Copies a partition. If retention deletes records before they are read, the copy begins at the new log start offset.
+    fn add_partition(
+        &mut self,
+        source: &FetchSource,
+        partition: TopicPartition,
+        topic_id: Uuid,
+        mut range: PartitionRange,
+        mask: &mut Option<Mask>,
+    ) -> Result<(), FetchedError> {
+        let (first, dir) = (range.start, self.copy.root.join(partition.to_string()));
+        loop {
+            match self.add_records(source, partition.clone(), topic_id, range, mask) {
+                Err(FetchedError::Scan(ScanError::Gone { log_start, .. }))
+                    if log_start.min(range.end) > range.start =>
+                {
+                    self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
+                    range.start = log_start.min(range.end);
+                }
+                added => break added?,
+            }
+        }
+        if range.start > first {
+            self.copy.notes.push(format!(
+                "the snapshot lacks the offsets {first} to {} of {partition}: retention or DeleteRecords deleted them while \
+                 it was taken",
+                range.start - 1
+            ));
+        }
+        Ok(())
     }
 
     /// Copies these records of a partition.
@@ -204,8 +240,8 @@ impl Fetched<'_> {
         let mut log = open_log(self.fs, &self.copy.root, &partition, false, self.now)?;
         let mut last_producer = -1;
         log.set_topic_id(topic_id)?;
-        let mut cursor = source.open(range, false)?;
-        while let Some(chunk) = cursor.next()? {
+        let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
+        while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
             for batch in batches(&chunk.batches) {
                 let fail = |offset: Offset, problem: String| FetchedError::Record {
                     partition: partition.clone(),
@@ -223,7 +259,7 @@ impl Fetched<'_> {
                 last_producer = batch.producer_id().max(last_producer);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {
-                        mask.apply(&partition.topic, &batch).map_err(|problem| fail(offset, problem))?
+                        mask.apply(&partition.topic, &batch).map_err(|(offset, problem)| fail(offset, problem))?
                     }
                     _ => Bytes::copy_from_slice(batch.as_bytes()),
                 };

@@ -23,6 +23,7 @@ use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::archive;
 use super::assemble::{Assembled, CopyError, Target, identity};
+use super::destination::LOST_AND_FOUND;
 use super::life::Lineage;
 use super::verify::Headers;
 use super::workspace::Workspace;
@@ -49,6 +50,9 @@ pub struct Manifest {
     /// A sentence for each thing that it lacks.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// The properties of that cluster's brokers that keep records longer than the defaults.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub(super) defaults: BTreeMap<String, String>,
     pub(super) files: BTreeMap<String, FileInfo>,
     /// The CRC-32C of the other fields.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -219,8 +223,9 @@ impl Manifest {
 ///
 /// # Errors
 /// File system errors.
-pub fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError> {
-    for entry in fs.list(root).map_err(CopyError::file(root))? {
+pub(super) fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError> {
+    for entry in fs.list(root).map_err(CopyError::file(root))?.into_iter().filter(|entry| entry.name != LOST_AND_FOUND)
+    {
         let path = root.join(&entry.name);
         if entry.is_dir {
             sync_all(fs, &path)?;
@@ -236,10 +241,10 @@ pub fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError> {
 /// # Errors
 /// There is something else than an older snapshot at `path`; file system errors.
 pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
-    let workspace = Workspace::beside(fs, path)?;
-    match archive::is_archive(path) {
-        true => archive::check_free(fs.as_ref(), path)?,
-        false => _ = check_free(fs.as_ref(), path)?,
+    let workspace = Workspace::for_replacing(fs, path)?;
+    match workspace.is_for_archive() {
+        true => archive::check_free(fs.as_ref(), workspace.path())?,
+        false => _ = check_free(fs.as_ref(), workspace.path())?,
     }
     Ok(workspace)
 }
@@ -263,9 +268,16 @@ impl Assembled {
         let cluster_id = self.begin_life(fs, &lineage, values, now)?;
         let target = Target { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), Durability::Lazy, now)?;
-        let Assembled { replicas, notes, root, .. } = self;
-        let manifest =
-            Manifest { cluster_id: origin.to_owned(), taken: now, replicas, is_masked, notes, ..Manifest::default() };
+        let Assembled { replicas, notes, defaults, root, .. } = self;
+        let manifest = Manifest {
+            cluster_id: origin.to_owned(),
+            taken: now,
+            replicas,
+            is_masked,
+            notes,
+            defaults,
+            ..Manifest::default()
+        };
         let manifest = seal(fs.as_ref(), &root, manifest)?;
         publish(&workspace).map(|()| manifest)
     }
@@ -274,11 +286,13 @@ impl Assembled {
 /// Gives the complete snapshot in a workspace its name. It replaces an older snapshot, and nothing else.
 fn publish(workspace: &Workspace) -> Result<(), CopyError> {
     let (fs, path) = (workspace.fs(), workspace.path());
-    if archive::is_archive(path) {
+    if workspace.is_for_archive() {
         archive::pack(fs, &workspace.folder(), &workspace.file())?;
+        workspace.keep_access(&workspace.file())?;
         return workspace.move_out(&workspace.file());
     }
     if check_free(fs, path)? {
+        workspace.keep_access(&workspace.folder())?;
         workspace.set_aside()?;
     }
     workspace.move_out(&workspace.folder())

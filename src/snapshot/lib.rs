@@ -15,6 +15,8 @@
 //! | `folder`, `archive`, `workspace` | a snapshot as a folder, and in one file; where it is written |
 //! | `verify` | checks the records of a snapshot |
 //! | `restore`, `as_of` | data dirs of a snapshot, also as of a moment |
+//! | `destination` | the data dir of a restore or a fork, until it is complete |
+//! | `defaults` | the properties of the origin's brokers that keep records longer |
 //! | `fetched`, `groups`, `access`, `mask` | a snapshot of any cluster through its protocol, without personal details |
 //! | `diff` | the differences between two clusters |
 //! | `json` | replaces or leaves out fields of JSON values, for masks and differences |
@@ -23,6 +25,8 @@ mod access;
 mod archive;
 mod as_of;
 mod assemble;
+mod defaults;
+mod destination;
 mod diff;
 mod fetched;
 mod folder;
@@ -37,9 +41,10 @@ mod workspace;
 
 pub use archive::{is_archive, unpack};
 pub use assemble::{Assembled, CopyError, CopySpec, Parts, Target, assemble, distribute, identity};
+pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
 pub use fetched::{FetchedError, fetch_snapshot};
-pub use folder::{Manifest, Reference, begin, sync_all};
+pub use folder::{Manifest, Reference, begin};
 pub use life::{Lineage, origin_in_store};
 pub use mask::{Mask, MaskFunction};
 pub use remote::check_references;

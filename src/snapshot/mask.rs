@@ -17,6 +17,7 @@ use bytes::Bytes;
 use ring::hmac;
 use serde_json::Value;
 use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
+use strandline_common::ids::Offset;
 use strandline_record::{Batch, BatchError, Content};
 
 use super::json;
@@ -65,16 +66,24 @@ impl Mask {
         })))
     }
 
-    /// Returns the batch with masked records.
-    pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, String> {
+    /// Returns the batch with masked records, or the offset of the record that cannot be masked, and why.
+    pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, (Offset, String)> {
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
         }
-        let replaced = batch.replacing(LIMIT, |content| match &mut self.0 {
-            Kind::Function(function) => function(topic, content).map_err(Problem),
-            Kind::Names(names) => names.replace(topic, content).map_err(Problem),
+        let mut masked = 0;
+        let replaced = batch.replacing(LIMIT, |content| {
+            let replaced = match &mut self.0 {
+                Kind::Function(function) => function(topic, content),
+                Kind::Names(names) => names.replace(topic, content),
+            };
+            replaced.inspect(|_| masked += 1).map_err(Problem)
         });
-        replaced.map_err(|problem: Problem| problem.0)
+        replaced.map_err(|Problem(problem)| {
+            // Compaction leaves gaps between the offsets.
+            let offset = batch.body(LIMIT).ok().and_then(|body| Some(body.iter().nth(masked)?.ok()?.offset));
+            (offset.unwrap_or(batch.base_offset()), problem)
+        })
     }
 
     /// Checks, after the last record, that each name was in one of them.

@@ -20,7 +20,8 @@ use strandline_metadata::ResourceType;
 
 use super::archive;
 use super::assemble::{Assembled, CopyError, Target, distribute, identity};
-use super::folder::{self, Manifest, partition_of};
+use super::destination::Destination;
+use super::folder::{Manifest, partition_of};
 use super::life::Lineage;
 use super::workspace::Workspace;
 
@@ -35,6 +36,12 @@ pub struct RestoreOptions {
     pub lacks_store: bool,
     /// Whether all records are checked first, and the result is synced. Otherwise the new cluster counts as a fork.
     pub durable: bool,
+}
+
+impl RestoreOptions {
+    fn durability(&self) -> Durability {
+        if self.durable { Durability::Synced } else { Durability::Lazy }
+    }
 }
 
 /// The result of [`restore`].
@@ -60,9 +67,7 @@ pub fn restore(
     values: &Values,
     now: Timestamp,
 ) -> Result<Restored, CopyError> {
-    if fs.stat(to).map_err(CopyError::file(to))?.is_some() && !fs.list(to).map_err(CopyError::file(to))?.is_empty() {
-        return Err(CopyError::NotEmpty(to.to_owned()));
-    }
+    let destination = Destination::claim(fs, to, options.durability())?;
     // An archive is unpacked in the data dir, which may be a volume of its own. Its folders are then links.
     let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
     let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::folder);
@@ -75,25 +80,8 @@ pub fn restore(
     };
     let restored = Restoring { fs, root: &root, options, values, now }.write(manifest, to);
     drop(unpacked);
-    match restored {
-        Ok(restored) if options.durable => folder::sync_all(fs.as_ref(), to).map(|()| restored),
-        Ok(restored) => Ok(restored),
-        Err(error) => {
-            // A broker would take what is there for a new data dir.
-            if let Err(error) = clear(fs.as_ref(), to) {
-                tracing::warn!(path = %to.display(), %error, "could not delete an incomplete data dir");
-            }
-            Err(error)
-        }
-    }
-}
-
-/// Deletes everything in a folder.
-fn clear(fs: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
-    fs.list(dir)?.into_iter().try_for_each(|entry| match entry.is_dir {
-        true => fs.remove_dir_all(&dir.join(entry.name)),
-        false => fs.remove_file(&dir.join(entry.name)),
-    })
+    let restored = restored?;
+    destination.complete().map(|()| restored)
 }
 
 struct Restoring<'a> {
@@ -112,6 +100,7 @@ impl Restoring<'_> {
         let mut copy = self.copy(&manifest, &staged)?;
         let references = manifest.references(fs, self.root)?;
         copy.notes.extend(references.iter().map(|reference| format!("{reference}: the new cluster needs that store")));
+        copy.set_defaults(&manifest.defaults, self.values)?;
         if self.options.lacks_store {
             end_tiering(fs, &mut copy)?;
         }
@@ -123,7 +112,7 @@ impl Restoring<'_> {
             as_of: as_of.as_ref(),
         };
         let cluster_id = copy.begin_life(self.fs, &lineage, self.values, self.now)?;
-        let durability = if self.options.durable { Durability::Synced } else { Durability::Lazy };
+        let durability = self.options.durability();
         let target = |id: &NodeId| {
             let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };
             Target { root, meta: identity(&cluster_id, *id) }

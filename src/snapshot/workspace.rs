@@ -15,15 +15,19 @@ use strandline_common::ids::Uuid;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 
 use super::CopyError;
+use super::archive::is_archive;
 
 const LOCK: &str = ".lock";
 const OLD: &str = "old";
+/// How many symbolic links are followed, as in Linux.
+const MOST_LINKS: usize = 40;
 
 /// The folder; see the module. It is deleted when this value is dropped.
 pub struct Workspace {
     fs: SharedFs,
     dir: PathBuf,
     path: PathBuf,
+    is_for_archive: bool,
     _lock: Box<dyn FileLock>,
 }
 
@@ -47,7 +51,43 @@ fn clean_up(fs: &dyn FileSystem, dir: &Path, path: &Path) -> std::io::Result<()>
     fs.remove_dir_all(dir)
 }
 
+/// Returns the path that a symbolic link finally points to, or `path` if it is no link.
+fn followed(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
+    // Without a slash at its end, the path names the link itself.
+    let mut path: PathBuf = path.components().collect();
+    for _ in 0..MOST_LINKS {
+        let Some(target) = fs.read_link(&path)? else { return Ok(path) };
+        path = parent(&path).join(target).components().collect();
+        // Its volume may not be mounted.
+        if fs.stat(parent(&path))?.is_none() {
+            let text = format!("it is a link to {}, whose folder does not exist", path.display());
+            return Err(std::io::Error::new(std::io::ErrorKind::NotFound, text));
+        }
+    }
+    Err(std::io::Error::other("its symbolic links form a cycle"))
+}
+
 impl Workspace {
+    /// Creates the workspace for a snapshot at `path`. If that is a symbolic link, the link stays and its target is replaced.
+    pub(super) fn for_replacing(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
+        let mut workspace = Workspace::beside(fs, &followed(fs.as_ref(), path).map_err(CopyError::file(path))?)?;
+        workspace.is_for_archive = is_archive(path);
+        Ok(workspace)
+    }
+
+    /// Returns whether the snapshot is one file. The name of a link decides that, not the name of its target.
+    pub(super) fn is_for_archive(&self) -> bool {
+        self.is_for_archive
+    }
+
+    /// Gives a file or folder of the workspace the permissions of the one at the path, if there is one.
+    pub(super) fn keep_access(&self, new: &Path) -> Result<(), CopyError> {
+        match self.fs.stat(&self.path).map_err(CopyError::file(&self.path))? {
+            Some(_) => self.fs.set_access(new, Some(&self.path)).map_err(CopyError::file(&self.path)),
+            None => Ok(()),
+        }
+    }
+
     /// Creates the workspace for `path`, and removes those of interrupted commands.
     ///
     /// # Errors
@@ -65,7 +105,11 @@ impl Workspace {
         }
         let dir = parent.join(format!("{prefix}{}", Uuid::random()));
         let lock = fs.create_dir_all(&dir).and_then(|()| fs.lock(&dir.join(LOCK))).map_err(CopyError::file(parent))?;
-        Ok(Workspace { fs: fs.clone(), dir, path: path.to_owned(), _lock: lock })
+        // A snapshot may have passwords. Some volumes have no permissions.
+        if let Err(error) = fs.set_access(&dir, None) {
+            tracing::debug!(path = %dir.display(), %error, "other users may read a temporary folder");
+        }
+        Ok(Workspace { fs: fs.clone(), dir, path: path.to_owned(), is_for_archive: false, _lock: lock })
     }
 
     /// Returns the folder for the command's files. It does not exist at first.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use tempfile::TempDir;
 
-use strandline::cluster::ForkOptions;
+use strandline::cluster::{ForkOptions, LocalError};
 use strandline::common::clock::{Clock as _, ManualClock};
-use strandline::log::fs::{FileSystem as _, RealFs};
+use strandline::log::fs::RealFs;
+use strandline::snapshot::CopyError;
 
 use crate::cluster::Cluster;
 use crate::runtime;
@@ -18,7 +19,6 @@ use crate::source::Source;
 use crate::source::brokers::Brokers;
 use crate::source::time::Time;
 
-/// Converts the error of a copy to an exception.
 /// Creates a temporary folder on the volume of `data_dir`, so that a copy can share its files.
 fn temporary_beside(data_dir: &Path) -> PyResult<TempDir> {
     let prefix = "strandline-";
@@ -93,10 +93,6 @@ impl Cluster {
             (Some(folder), _) => folder.path().to_owned(),
             (None, given) => given.unwrap_or_default(),
         };
-        if temporary.is_none() && RealFs.list(&data_dir).is_ok_and(|entries| !entries.is_empty()) {
-            let sentence = format!("{} is not empty: a copy needs a new folder", data_dir.display());
-            return Err(errors::invalid(sentence));
-        }
         let mut options = ForkOptions { topics, clock: None, durable: temporary.is_none() };
         if let Time::Manual(clock) = &time {
             options.clock = Some(clock.clone());
@@ -105,7 +101,10 @@ impl Cluster {
             let (brokers, data_dir) = (brokers.clone(), data_dir.clone());
             async move { brokers.local().fork(&data_dir, &options).await }
         };
-        let copy = Arc::new(runtime::wait(py, forking)?.map_err(local)?);
+        let copy = Arc::new(runtime::wait(py, forking)?.map_err(|error| match error {
+            LocalError::Copy(error @ CopyError::NotEmpty(_)) => errors::invalid(error.to_string()),
+            other => local(other),
+        })?);
         let copy = Brokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
         copy.mark_as_fork();
         let source = Source::of_brokers(&copy, py)?;

@@ -255,9 +255,7 @@ impl Cluster {
             settings.set("log.dirs", text);
         }
         if iceberg && !settings.is_set("object.store.url") {
-            let warehouse = data_dir.join("warehouse");
-            let text = warehouse.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
-            settings.set("object.store.url", text);
+            settings = settings.with_store_in(&data_dir);
         }
         if temporary.is_some() {
             settings = settings.without_sync();

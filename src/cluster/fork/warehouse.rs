@@ -1,0 +1,98 @@
+//! The store of a fork whose origin has its store in its data dir. The fork gets one in its own data dir, because that of the
+//! origin may be deleted with it. Objects never change, so both stores have the same files.
+//!
+//! ```text
+//! 1. the fork lists its remote segments in the origin's store, which then keeps them
+//! 2. these segments, the fork's states and the origin's tables get a second name in the new store
+//! 3. the fork is deleted from the origin's store
+//! ```
+
+use std::collections::HashSet;
+use std::io;
+use std::path::Path;
+
+use strandline_log::fs::{FileSystem, share_or_copy};
+use strandline_metadata::Image;
+use strandline_snapshot::CopyError;
+use strandline_store::{TABLES, tables_folder};
+use strandline_tiered::topics::TopicsError;
+use strandline_tiered::{Files, PartitionName, StoreError};
+
+use super::in_place;
+
+/// The stores and the ids of a cluster and its fork.
+pub(super) struct Warehouses<'a> {
+    pub(super) fs: &'a dyn FileSystem,
+    pub(super) from: &'a Path,
+    pub(super) to: &'a Path,
+    pub(super) origin: &'a str,
+    pub(super) fork: &'a str,
+}
+
+impl Warehouses<'_> {
+    /// Fills the store of the fork, which has the topics in `image`. `files` is the origin's store, if it has remote segments.
+    pub(super) async fn fill(&self, files: Option<&Files>, image: &Image) -> Result<(), CopyError> {
+        let failed = |source| CopyError::from(TopicsError::Read { url: self.from.display().to_string(), source });
+        let segments = match files {
+            Some(files) => self.segments(files).await.map_err(failed)?,
+            None => HashSet::new(),
+        };
+        let shared = in_place(|| self.share_all(&segments, image));
+        if let Some(files) = files {
+            files.delete_cluster(self.fork).await.map_err(failed)?;
+        }
+        shared.map_err(|source| CopyError::File { path: self.to.to_owned(), source })
+    }
+
+    /// Returns the file names of the fork's remote segments. Each has a random id.
+    async fn segments(&self, files: &Files) -> Result<HashSet<String>, StoreError> {
+        let mut names = HashSet::new();
+        for (topic, topic_id) in files.topics(self.fork).await? {
+            let any = PartitionName { cluster_id: self.fork.to_owned(), topic, topic_id, partition: 0 };
+            let segments = files.partitions(&any).await?.into_values().flat_map(|(_, state)| state.segments);
+            names.extend(segments.filter_map(|segment| segment.object.rsplit('/').next().map(str::to_owned)));
+        }
+        Ok(names)
+    }
+
+    fn share_all(&self, segments: &HashSet<String>, image: &Image) -> io::Result<()> {
+        for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
+            self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
+        }
+        let tables = Path::new(TABLES).join(tables_folder(self.origin));
+        let ids: Vec<String> = image.topics().map(|topic| topic.id.to_string()).collect();
+        for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
+            // The origin goes on committing. The files that a version names are older than it, so they are shared later.
+            let (table, is_version) = (tables.join(&table.name), |name: &str| name.ends_with(".metadata.json"));
+            self.share(&table, &is_version)?;
+            self.share(&table, &|name| name.ends_with(".avro") || name.ends_with(".parquet"))?;
+        }
+        Ok(())
+    }
+
+    /// Lists a folder of the origin's store, which may have been deleted.
+    fn list(&self, folder: &Path) -> io::Result<Vec<strandline_log::fs::Entry>> {
+        match self.fs.list(&self.from.join(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+
+    /// Shares the files with the selected names in a folder and in all folders in it.
+    fn share(&self, folder: &Path, is_selected: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for entry in self.list(folder)? {
+            let path = folder.join(&entry.name);
+            if entry.is_dir {
+                self.share(&path, is_selected)?;
+            } else if is_selected(&entry.name) {
+                self.fs.create_dir_all(&self.to.join(folder))?;
+                match share_or_copy(self.fs, &self.from.join(&path), &self.to.join(&path), None) {
+                    // A table has expired an old version.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    shared => _ = shared?,
+                }
+            }
+        }
+        Ok(())
+    }
+}

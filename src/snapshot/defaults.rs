@@ -1,0 +1,80 @@
+//! The properties of the origin's brokers that keep records longer than Kafka's defaults do.
+//!
+//! Properties are not in the metadata. A cluster that is restored without these would delete records at its first check. So the
+//! list of a snapshot has them, and a restore makes them dynamic defaults of all brokers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use strandline_config::{Scope, Source, Values, find};
+use strandline_metadata::ResourceType;
+
+use super::assemble::{Assembled, CopyError};
+
+/// The keys of topics, each with the key of its default.
+const KEYS: [(&str, &str); 4] = [
+    ("retention.ms", "log.retention.ms"),
+    ("cleanup.policy", "log.cleanup.policy"),
+    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
+    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
+];
+
+/// Returns a key of a topic without configs on a broker with these properties.
+fn of_topic(broker: &Values, key: &str) -> Option<String> {
+    Values::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>()).ok()?.describe(key)?.value
+}
+
+/// Returns whether the properties of a broker set the default of a topic's key, in any unit.
+fn is_property(broker: &Values, key: &str) -> bool {
+    let synonyms = find(Scope::Topic, key).map_or(&[][..], |def| def.synonyms);
+    broker.given(Source::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
+}
+
+/// Returns whether a value keeps records that the default deletes. A negative time is no limit.
+fn keeps_more(value: &str, default: &str) -> bool {
+    match (value.parse::<i64>(), default.parse::<i64>()) {
+        (Ok(value), Ok(default)) => value < 0 || value > default,
+        _ => !value.contains("delete"),
+    }
+}
+
+impl Assembled {
+    /// Notes the value that a topic of the origin has from its brokers.
+    pub(super) fn note_default(&mut self, key: &str, value: &str) {
+        let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
+        let plain = Values::broker(std::iter::empty::<(&str, &str)>()).ok();
+        let default = plain.and_then(|(plain, _)| of_topic(&plain, key));
+        if default.is_some_and(|default| keeps_more(value, &default)) {
+            self.defaults.insert((*name).to_owned(), value.to_owned());
+        }
+    }
+
+    /// Notes the properties of the origin's brokers.
+    pub fn note_defaults(&mut self, broker: &Values) {
+        for (key, _) in KEYS {
+            if let Some(value) = of_topic(broker, key) {
+                self.note_default(key, &value);
+            }
+        }
+    }
+
+    /// Sets the defaults of a snapshot that neither its metadata nor the properties of the new brokers set.
+    pub(super) fn set_defaults(
+        &mut self,
+        defaults: &BTreeMap<String, String>,
+        broker: &Values,
+    ) -> Result<(), CopyError> {
+        for (key, name) in KEYS {
+            let is_set = self.image.configs(ResourceType::Broker, "").is_some_and(|set| set.contains_key(name))
+                || is_property(broker, key);
+            if let Some(value) = defaults.get(name).filter(|_| !is_set) {
+                self.image.set_config((ResourceType::Broker, ""), name, Some(value))?;
+                self.notes.push(format!(
+                    "the origin's brokers had {name}={value}: it is now a dynamic default of all brokers, which overrides \
+                     their properties, so that no record is deleted earlier"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
