@@ -148,15 +148,21 @@ class World:
             life.topics[name].rows.append(record)
 
     @contextlib.contextmanager
-    def open_transaction(self, life: Life) -> Iterator[None]:
-        """Keep a transaction open that began before the end of another one, and abort it afterwards."""
+    def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
+        """Keep a transaction open that began before the end of another one, and commit or abort it afterwards.
+
+        Yield the model of a copy that is made meanwhile, in which it is aborted.
+        """
         with life.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
             with life.cluster.producer(transactional_id="whole") as other, other.transaction():
                 records = self.send(life, other)
-                self.send(life, producer)
+                undecided = self.send(life, producer)
             self.keep(life, records)
-            yield
-            transaction.abort()
+            yield copy.deepcopy(life.topics)
+            if self.chance.random() < 0.7:
+                self.keep(life, undecided)
+            else:
+                transaction.abort()
 
     def close(self, life: Life) -> None:
         life.cluster.close()
@@ -218,19 +224,18 @@ class World:
 
     def fork(self, life: Life) -> None:
         is_temporary = self.chance.random() < 0.5
-        with self.open_transaction(life):
+        with self.open_transaction(life) as topics:
             fork = life.cluster.fork(None if is_temporary else self.path())
-        self.add(fork, life.topics).is_temporary = is_temporary
+        self.add(fork, topics).is_temporary = is_temporary
 
     def snapshot(self, life: Life) -> None:
         path, through_protocol = self.path(self.chance.choice(["", ".tar.zst"])), len(self.backups) % 2 == 0
-        with self.open_transaction(life):
+        with self.open_transaction(life) as topics:
             if through_protocol:
                 with sl.connect(life.cluster.bootstrap_servers) as client:
                     client.snapshot(path)
             else:
                 life.cluster.snapshot(path)
-        topics = copy.deepcopy(life.topics)
         for name, topic in topics.items():
             stored = sl.open_log(path).topic(name)
             check_records(name, rows_of(stored.scan().to_pyarrow()), topic)

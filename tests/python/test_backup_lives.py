@@ -1,0 +1,209 @@
+"""What a new life gets from its origin, and what it must not get: rows of tables, configs, positions and the store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from support.backups import TIERED, cluster_id, iso, run, segments, settings, table, tier
+
+TABLE = {"iceberg.mode": "key_value"}
+ORIGIN = "remote.log.restore.from"
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Path:
+    return tmp_path / "store"
+
+
+@pytest.fixture
+def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
+    with sl.Cluster(tmp_path / "origin", offsets_topic_num_partitions=1, **settings(store)) as cluster:
+        yield cluster
+
+
+def send(cluster: sl.Cluster, *values: str, topic: str = "t") -> list[tuple[int, str]]:
+    """Send records with one key, and let all background jobs run. Return their offsets and values."""
+    with cluster.producer() as producer:
+        now = cluster.clock.timestamp
+        sent = [(producer.send(topic, value, key="k", timestamp=now).result().offset, value) for value in values]
+    tier(cluster)
+    return sent
+
+
+def records(cluster: sl.Cluster) -> list[tuple[int, str]]:
+    with cluster.consumer("t", auto_offset_reset="earliest", isolation_level="read_committed", stop_at_end=True) as it:
+        return [(message.offset, message.value.decode()) for message in it]
+
+
+def rows(cluster: sl.Cluster) -> list[tuple[int, str]]:
+    return sorted((row["offset"], row["value"].decode()) for row in table(cluster, "t").to_pylist())
+
+
+def snapshot(cluster: sl.Cluster, path: Path, through_protocol: bool) -> None:
+    if through_protocol:
+        run("snapshot", path, "-b", cluster.bootstrap_servers)
+    else:
+        cluster.snapshot(path)
+
+
+@pytest.mark.parametrize(
+    ("loss", "through_protocol"), [("compacted", False), ("compacted", True), ("deleted", False), ("emptied", True)]
+)
+def test_a_table_is_cut_at_a_time_whose_records_are_gone(
+    origin: sl.Cluster, tmp_path: Path, store: Path, loss: str, through_protocol: bool
+) -> None:
+    compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01} if loss == "compacted" else {}
+    origin.create_topic("t", config=TABLE | {"segment.ms": 60_000} | compacted)
+    early = send(origin, "a", "b")
+    moment = origin.clock.timestamp
+    for value in "xyz":
+        send(origin, value)
+    if loss != "compacted":
+        origin.admin().delete_records({("t", 0): 4 if loss == "deleted" else -1})
+        tier(origin)
+    snapshot(origin, tmp_path / "backup", through_protocol)
+    notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
+    assert "topic t may lack records of that time" in notes
+    with sl.Cluster(tmp_path / "new", **settings(store)) as restored:
+        tier(restored)
+        assert (records(restored), rows(restored)) == ([], early)
+        new = send(restored, "new")
+        assert new[0][0] > early[-1][0]
+        assert (records(restored), rows(restored)) == (new, early + new)
+
+
+@pytest.mark.parametrize("way", ["fork", "snapshot", "protocol", "as-of"])
+def test_a_table_lacks_a_transaction_that_only_its_origin_commits(
+    origin: sl.Cluster, tmp_path: Path, store: Path, way: str
+) -> None:
+    origin.create_topic("t", config=TABLE)
+    kept, backup, new = send(origin, "a"), tmp_path / "backup", tmp_path / "new"
+    with origin.producer(transactional_id="x") as producer, producer.transaction():
+        producer.send("t", "debit", timestamp=origin.clock.timestamp).result()
+        with origin.producer() as other:
+            kept.append((other.send("t", "plain", timestamp=origin.clock.timestamp).result().offset, "plain"))
+        origin.clock.advance("1s")
+        moment = origin.clock.timestamp
+        if way == "fork":
+            origin.fork(new).close()
+        elif way != "as-of":
+            snapshot(origin, backup, way == "protocol")
+        producer.send("t", "credit", timestamp=moment).result()
+    send(origin, "late")
+    assert len(rows(origin)) == 5
+    if way == "as-of":
+        origin.snapshot(backup)
+    if way != "fork":
+        run("restore", backup, new, *(["--as-of", iso(moment)] if way == "as-of" else []))
+    with sl.Cluster(new, **settings(store)) as copy:
+        kept += send(copy, "new")
+        assert rows(copy) == records(copy) == kept
+
+
+def test_a_table_does_not_inherit_rows_of_another_mode(origin: sl.Cluster) -> None:
+    origin.create_topic("t", config=TIERED)
+    shared = send(origin, "no", "json")
+    with origin.fork() as fork:
+        origin.admin().alter_configs(topic="t", set={"iceberg.mode": "json"})
+        tier(origin)
+        fork.admin().alter_configs(topic="t", set=TABLE)
+        shared += send(fork, "own")
+        assert rows(fork) == shared
+
+
+def test_a_group_whose_earlier_offset_was_compacted_is_named(origin: sl.Cluster, tmp_path: Path) -> None:
+    send(origin, "a", "b", "c")
+    admin = origin.admin()
+    for group in ("busy", "idle"):
+        admin.alter_offsets(group, {("t", 0): 1})
+    origin.clock.advance("1s")
+    moment = origin.clock.timestamp
+    admin.alter_configs(topic="__consumer_offsets", set={"segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01})
+    for _ in range(4):
+        admin.alter_offsets("busy", {("t", 0): 3})
+        origin.clock.advance("1m")
+    origin.snapshot(tmp_path / "backup")
+    notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
+    assert "group busy may skip records of t-0, because compaction" in notes
+    assert "idle" not in notes
+
+
+@pytest.mark.parametrize("through_protocol", [False, True])
+def test_a_longer_retention_of_the_brokers_comes_back(tmp_path: Path, through_protocol: bool) -> None:
+    with sl.Cluster(clock="manual", log_retention_hours=-1) as origin:
+        sent = send(origin, "old")
+        snapshot(origin, tmp_path / "backup", through_protocol)
+    assert "log.retention.ms=-1" in run("restore", tmp_path / "backup", tmp_path / "new").stderr
+    with sl.Cluster(tmp_path / "new") as restored:
+        assert restored.topic("t").configs()["retention.ms"].value == "-1"
+        assert records(restored) == sent
+    with sl.Cluster(from_snapshot=tmp_path / "backup", log_retention_hours=1) as chosen:
+        assert chosen.topic("t").configs()["retention.ms"].value == "3600000"
+
+
+def test_the_origin_of_a_topic_is_not_copied_with_its_configs(origin: sl.Cluster) -> None:
+    origin.create_topic("t", config=TIERED)
+    send(origin, "a")
+    with origin.fork() as fork:
+        config = fork.topic("t").configs()[ORIGIN]
+        assert config.read_only
+        with pytest.raises(sl.errors.InvalidConfigError, match="is that of another topic"):
+            fork.create_topic("u", config=TIERED | {ORIGIN: config.value})
+        fork.create_topic("u", config=TIERED)
+        with pytest.raises(sl.errors.InvalidConfigError, match="is read-only"):
+            fork.admin().alter_configs(topic="u", set={ORIGIN: config.value})
+        fork.admin().alter_configs(topic="t", set={ORIGIN: config.value, "segment.ms": 1000})
+
+
+def test_a_fork_has_a_warehouse_of_its_own(tmp_path: Path) -> None:
+    options: dict[str, Any] = {"clock": "manual", "iceberg": True, "remote_log_storage_system_enable": True}
+    with sl.Cluster(**options) as origin:
+        origin.create_topic("t", config=TIERED | TABLE)
+        sent = send(origin, "deleted") + send(origin, "remote")
+        origin.admin().delete_records({("t", 0): 1})
+        assert origin.topic("t").local_size == 0
+        origin.fork(tmp_path / "fork").close()
+        running = origin.fork()
+        assert {path.name for path in (origin.data_dir / "warehouse").iterdir()} == {cluster_id(origin), "tables"}
+    with running, sl.Cluster(tmp_path / "fork", **options) as restarted:
+        for fork in (running, restarted):
+            tier(fork)
+            assert (records(fork), rows(fork)) == (sent[1:], sent)
+        restarted.topic("t").delete()
+        tier(restarted)
+        assert not segments(tmp_path / "fork" / "warehouse")
+
+
+def test_a_restored_tiered_topic_needs_a_store_only_after_it_has_used_one(
+    origin: sl.Cluster, tmp_path: Path, store: Path
+) -> None:
+    origin.create_topic("t", config=TIERED)
+    sent = send(origin, "a")
+    snapshot(origin, tmp_path / "backup", through_protocol=True)
+    run("restore", tmp_path / "backup", tmp_path / "new")
+    with sl.Cluster(tmp_path / "new", clock="manual") as plain:
+        sent += send(plain, "b")
+        assert records(plain) == sent
+    with sl.Cluster(tmp_path / "new", **settings(store)) as tiered:
+        tier(tiered)
+        assert (records(tiered), tiered.topic("t").local_size) == (sent, 0)
+    with pytest.raises(sl.errors.KafkaError, match="topic t is tiered, and may have remote records"):
+        sl.Cluster(tmp_path / "new")
+
+
+def test_a_topic_that_only_a_fork_has_needs_its_id(origin: sl.Cluster, store: Path) -> None:
+    for name in "tu":
+        origin.create_topic(name, config=TIERED)
+        send(origin, "a", topic=name)
+    with origin.fork() as fork:
+        for name in "tu":
+            origin.topic(name).delete()
+            tier(origin)
+            failed = run("topics", "restore", "--store", store, "-b", origin.bootstrap_servers, name, check=False)
+            assert f"{cluster_id(fork)} (a fork of {cluster_id(origin)})" in failed.stderr
+        assert sl.open_log(store, cluster_id(fork)).topic("t").record_count == 1
