@@ -409,7 +409,7 @@ async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
     let mut world = World::new().await;
     let partition = world.broker().open_partition("flights", 0).await.unwrap();
     let synced = |stored_end| {
-        let local = super::examined(&partition, Default::default(), stored_end, NOW).unwrap();
+        let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
         local.segments.iter().filter(|segment| segment.is_closed).count()
     };
     world.produce(8).await;
