@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     import polars as pl
     import pyarrow.compute as pc
 
-    from strandline.scan import Scan
+    from strandline._strandline import NativeScan
 
 # A comparison: the column's name, the operator, and the constant.
 Comparison = tuple[str, str, int]
@@ -43,9 +43,9 @@ class _Bounds:
             self.greatest[column] = min(greatest, self.greatest.get(column, greatest))
 
 
-def narrow(scan: Scan, comparisons: Iterator[Comparison]) -> Scan:
+def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     """Return the scan without offsets that cannot match."""
-    shown = dict(scan._native.columns)
+    shown = dict(scan.columns)
     bounds = _Bounds()
     for name, operator, value in comparisons:
         if name in shown:
@@ -54,10 +54,10 @@ def narrow(scan: Scan, comparisons: Iterator[Comparison]) -> Scan:
     low, high = bounds.least.get("partition"), bounds.greatest.get("partition")
     ranges = {
         partition: (start if first is None else max(start, first), end if last is None else min(end, last + 1))
-        for partition, (start, end) in scan.ranges.items()
+        for partition, start, end in scan.ranges
         if (low is None or partition >= low) and (high is None or partition <= high)
     }
-    narrowed = scan.within({partition: (start, end) for partition, (start, end) in ranges.items() if start < end})
+    narrowed = scan.within([(partition, start, end) for partition, (start, end) in ranges.items() if start < end])
     since = bounds.least.get("timestamp")
     return narrowed if since is None else narrowed.since(since)
 

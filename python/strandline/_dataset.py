@@ -11,25 +11,26 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.dataset as ds
 
+from strandline import _reading
 from strandline._bounds import narrow, of_pyarrow
 
 if TYPE_CHECKING:
     import pyarrow.compute as pc
 
-    from strandline.scan import Scan
+    from strandline._strandline import NativeScan
 
 
 class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
     """The rows of a scan; each scanner reads them again."""
 
-    def __init__(self, scan: Scan) -> None:
+    def __init__(self, scan: NativeScan) -> None:
         """Wrap a scan."""
         self._scan = scan
 
     @property
     def schema(self) -> pa.Schema:
         """The schema of its rows."""
-        return self._scan.schema
+        return _reading.schema(self._scan)
 
     def scanner(
         self,
@@ -43,12 +44,14 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         if isinstance(columns, list):
             # pyarrow cannot list the columns of a filter, so all columns whose names it prints are read as well.
             expression = "" if filter is None else str(filter)
-            scan = scan.select([name for name in scan.columns if name in columns or name in expression])
+            scan = _reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
         if filter is not None:
             scan = narrow(scan, of_pyarrow(filter))
         if batch_size is not None:
             options["batch_size"] = batch_size
-        return ds.Scanner.from_batches(scan._reader(), columns=columns, filter=filter, **options)
+        batches = map(pa.record_batch, _reading.batches(scan, False))
+        reader = pa.RecordBatchReader.from_batches(_reading.schema(scan), batches)
+        return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 
     def count_rows(self, filter: pc.Expression | None = None, **options: Any) -> int:
         """Count the rows that match the filter; without one, from the headers of their batches."""

@@ -14,12 +14,10 @@ from threading import Thread
 from typing import TYPE_CHECKING, Literal, TypeVar
 
 from strandline.errors import KafkaError, RequestTimedOutError
-from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
-    from strandline._strandline import Admin, Client, Cluster, Console, Message, Topic
+    from strandline._strandline import Admin, Client, Cluster, Console, Message, NativeScan, Topic
     from strandline.group import Group, Lag
-    from strandline.scan import Scan
     from strandline.types import (
         Diagnosis,
         GroupDescription,
@@ -157,14 +155,15 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     starts, ends = topic.earliest_offsets(), topic.latest_offsets()
     # Partitions may be added between the requests.
     ranges = enumerate(zip(starts, ends, strict=False))
-    counts = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
+    counted = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
+    counts = {name.partition: records for name, records in counted.items()}
     sizes = _sizes(admin, [described])
     return [
         (
             known.partition,
             start,
             end,
-            counts[TopicPartition(topic.name, known.partition)],
+            counts[known.partition],
             _size(sizes.get((described.name, known.partition), 0)),
             known.leader,
             ", ".join(map(str, known.isr)),
@@ -231,10 +230,10 @@ def diagnosis(diagnosis: Diagnosis) -> str:
     return _page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
 
 
-def scan(scan: Scan) -> str:
+def scan(sentence: str, scan: NativeScan) -> str:
     """Show the offsets of a scan in each partition."""
-    rows = [(partition, start, end, end - start) for partition, (start, end) in scan.ranges.items()]
-    return _page(repr(scan), ("partition", "from", "to", "offsets"), rows)
+    rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
+    return _page(sentence, ("partition", "from", "to", "offsets"), rows)
 
 
 def group(group: GroupDescription) -> str:

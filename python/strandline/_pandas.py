@@ -14,17 +14,19 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
+from strandline import _reading
+
 if TYPE_CHECKING:
-    from strandline.scan import Progress, Scan
+    from strandline._progress import Progress
+    from strandline._strandline import NativeScan
 
 
-def to_pandas(scan: Scan, progress: Progress, options: dict[str, Any]) -> pd.DataFrame:
+def to_pandas(scan: NativeScan, progress: Progress, options: dict[str, Any]) -> pd.DataFrame:
     """Read the whole scan.
 
     View types are sufficient here, because pandas copies values into objects of its own.
     """
-    scan, batches = scan._read(True, progress)
-    table = pa.Table.from_batches(map(pa.record_batch, batches), pa.schema(scan))
+    table = _reading.table(scan, True, progress)
     own = {} if options.get("types_mapper") else _own_columns(table, "integer_object_nulls" not in options)
     # Blocks of a single column need no second copy.
     options = {"split_blocks": True, "integer_object_nulls": True, **options}

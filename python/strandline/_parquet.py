@@ -18,30 +18,34 @@ from typing import IO, TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from strandline.scan import Progress, Scan
+    from strandline._progress import Progress
+    from strandline._strandline import NativeScan
 
 
-def write(scan: Scan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
+def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
     """Write a scan to a file, and return the number of rows."""
     filesystem = options.pop("filesystem", None)
     elsewhere = filesystem is not None or hasattr(where, "write") or "://" in os.fspath(where)
     with _copied(where, filesystem) if elsewhere else _when_complete(Path(where)) as file:
         rows = _write(scan, file, progress, options, whole=True)
         if rows is None:
-            rows = _write(scan._widened(), file, progress, options, whole=False)
+            rows = _write(scan.widened(), file, progress, options, whole=False)
         assert rows is not None
         return rows
 
 
-def _write(scan: Scan, file: Path, progress: Progress, options: dict[str, Any], *, whole: bool) -> int | None:
+def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, Any], *, whole: bool) -> int | None:
     """Write a scan's batches; return `None` if its columns do not fit all values."""
     import pyarrow as pa
     from pyarrow import parquet
 
+    from strandline import _reading
+    from strandline._progress import reported
+
     rows = 0
-    batches = scan._native.batches(False, whole=whole)
-    with parquet.ParquetWriter(file, scan.schema, **options) as writer:
-        for batch in scan._reported(batches, progress):
+    batches = scan.batches(False, whole=whole)
+    with parquet.ParquetWriter(file, _reading.schema(scan), **options) as writer:
+        for batch in reported(batches, progress, scan.topic):
             made = pa.record_batch(batch)
             writer.write_batch(made)
             rows += made.num_rows

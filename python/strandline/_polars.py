@@ -7,15 +7,17 @@ from typing import TYPE_CHECKING
 import polars as pl
 from polars.io.plugins import register_io_source
 
+from strandline import _reading
 from strandline._bounds import narrow, of_polars
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline.scan import Progress, Scan
+    from strandline._progress import Progress
+    from strandline._strandline import NativeScan
 
 
-def scan_polars(scan: Scan) -> pl.LazyFrame:
+def scan_polars(scan: NativeScan) -> pl.LazyFrame:
     """Wrap a scan."""
 
     def read(
@@ -28,7 +30,7 @@ def scan_polars(scan: Scan) -> pl.LazyFrame:
             wanted = wanted.limit(n_rows)
         if with_columns is not None:
             looked_at = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
-            wanted = wanted.select([name for name in wanted.columns if name in looked_at])
+            wanted = _reading.only(wanted, looked_at)
         left = n_rows
         for frame in frames(wanted):
             if predicate is not None:
@@ -45,19 +47,19 @@ def scan_polars(scan: Scan) -> pl.LazyFrame:
     return register_io_source(read, schema=_empty(scan).schema, validate_schema=True)
 
 
-def to_polars(scan: Scan, progress: Progress = False) -> pl.DataFrame:
+def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
     """Read the whole scan."""
-    scan, batches = scan._read(True, progress)
+    scan, batches = _reading.whole(scan, True, progress)
     read = [pl.DataFrame(batch) for batch in batches]
     return pl.concat(read, rechunk=False) if read else _empty(scan)
 
 
-def frames(scan: Scan) -> Iterator[pl.DataFrame]:
+def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
     """Read batch by batch: polars would read a whole stream, and memory use must stay bounded."""
-    for batch in scan._batches(True):
+    for batch in _reading.batches(scan, True):
         yield pl.DataFrame(batch)
 
 
-def _empty(scan: Scan) -> pl.DataFrame:
+def _empty(scan: NativeScan) -> pl.DataFrame:
     """Return a frame with the scan's schema and without rows."""
-    return pl.DataFrame(scan.limit(0))
+    return pl.DataFrame(_reading.Exported(scan.limit(0), True))

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from strandline.scan import _needs
+from strandline._optional import needs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from strandline._strandline import NativeBatch, NativeBatches
-    from strandline.scan import Progress
+
+# Whether to show a bar, or a function that gets the number of offsets read and the total.
+Progress: TypeAlias = bool | Callable[[int, int], object]
 
 
 def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator[NativeBatch]:
@@ -20,7 +23,7 @@ def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator
         yield from _called(batches, progress)
     elif progress:
         # In a notebook the bar is a widget, in a terminal a line.
-        bars = _needs("tqdm.auto", "progress=True (a function does without)")
+        bars = needs("tqdm.auto", "progress=True (a function does without)")
         _, total = batches.progress
         with bars.tqdm(total=total, desc=topic, unit=" offsets", unit_scale=True) as bar:
             yield from _called(batches, lambda read, _: _moved(bar, read))
@@ -34,7 +37,7 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
     if callable(progress):
         yield progress
     elif progress:
-        bars = _needs("tqdm.auto", "progress=True (a function does without)")
+        bars = needs("tqdm.auto", "progress=True (a function does without)")
         with bars.tqdm(desc=what, unit=f" {unit}") as bar:
             yield lambda done, failed: _worked(bar, done, failed)
     else:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline.scan import _needs
+from strandline._optional import needs
 
 if TYPE_CHECKING:
     import pandas
@@ -50,18 +50,18 @@ class Differences:
 
     def to_pyarrow(self) -> pyarrow.Table:
         """Return the table as a `pyarrow.Table`."""
-        table: pyarrow.Table = _needs("pyarrow", "Differences.to_pyarrow").table(self)
+        table: pyarrow.Table = needs("pyarrow", "Differences.to_pyarrow").table(self)
         return table
 
     def to_pandas(self) -> pandas.DataFrame:
         """Return the table as a `pandas.DataFrame`."""
-        _needs("pandas", "Differences.to_pandas")
-        frame: pandas.DataFrame = _needs("pyarrow", "Differences.to_pandas").table(self).to_pandas()
+        needs("pandas", "Differences.to_pandas")
+        frame: pandas.DataFrame = needs("pyarrow", "Differences.to_pandas").table(self).to_pandas()
         return frame
 
     def to_polars(self) -> polars.DataFrame:
         """Return the table as a `polars.DataFrame`."""
-        frame: polars.DataFrame = _needs("polars", "Differences.to_polars").DataFrame(self)
+        frame: polars.DataFrame = needs("polars", "Differences.to_polars").DataFrame(self)
         return frame
 
     def __len__(self) -> int:

@@ -16,7 +16,7 @@ connection (`NetworkError`) a ``ConnectionError``, an invalid configuration or a
 `InvalidRequestError`) a ``ValueError``.
 """
 
-from strandline import _strandline
+from strandline._strandline import _error_table
 
 
 class KafkaError(Exception):
@@ -48,7 +48,7 @@ def _class_name(name: str) -> str:
     return "".join(word.capitalize() for word in words) + "Error"
 
 
-for _code, _name, _retriable, _meaning in _strandline._error_table():
+for _code, _name, _retriable, _meaning in _error_table():
     _also = (_ALSO[_name],) if _name in _ALSO else ()
     _class = type(
         _class_name(_name),

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strandline.scan import _needs
+from strandline._optional import needs
 
 if TYPE_CHECKING:
     import pandas
@@ -48,18 +48,18 @@ class Metrics:
 
     def to_pyarrow(self) -> pyarrow.Table:
         """Return the table as a `pyarrow.Table`."""
-        table: pyarrow.Table = _needs("pyarrow", "Metrics.to_pyarrow").table(self)
+        table: pyarrow.Table = needs("pyarrow", "Metrics.to_pyarrow").table(self)
         return table
 
     def to_pandas(self) -> pandas.DataFrame:
         """Return the table as a `pandas.DataFrame`."""
-        _needs("pandas", "Metrics.to_pandas")
-        frame: pandas.DataFrame = _needs("pyarrow", "Metrics.to_pandas").table(self).to_pandas()
+        needs("pandas", "Metrics.to_pandas")
+        frame: pandas.DataFrame = needs("pyarrow", "Metrics.to_pandas").table(self).to_pandas()
         return frame
 
     def to_polars(self) -> polars.DataFrame:
         """Return the table as a `polars.DataFrame`."""
-        frame: polars.DataFrame = _needs("polars", "Metrics.to_polars").DataFrame(self)
+        frame: polars.DataFrame = needs("polars", "Metrics.to_polars").DataFrame(self)
         return frame
 
     def __len__(self) -> int:

@@ -16,14 +16,16 @@ table stays valid even if its log, topic or cluster is deleted.
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable
 from dataclasses import dataclass
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
+
+from strandline import _reading
+from strandline._optional import needs
+from strandline._progress import Progress
 
 if TYPE_CHECKING:
     import os
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     import duckdb
     import pandas
@@ -31,12 +33,9 @@ if TYPE_CHECKING:
     import pyarrow
     import pyarrow.dataset
 
-    from strandline._strandline import NativeBatch, NativeBatches, NativeScan
+    from strandline._strandline import NativeScan
 
 __all__ = ["Committed", "Progress", "Scan", "committed"]
-
-# Whether to show a bar, or a function that gets the number of offsets read and the total.
-Progress: TypeAlias = bool | Callable[[int, int], object]
 
 
 @dataclass(frozen=True)
@@ -63,15 +62,6 @@ def committed(group_id: str) -> Committed:
     Committed(group_id='billing')
     """
     return Committed(group_id)
-
-
-def _needs(module: str, what: str) -> Any:
-    """Import a library that only this method needs."""
-    try:
-        return import_module(module)
-    except ImportError as error:
-        package = module.partition(".")[0]
-        raise ImportError(f"{what} needs {package}: pip install {package}") from error
 
 
 class Scan:
@@ -107,13 +97,12 @@ class Scan:
     @property
     def schema(self) -> pyarrow.Schema:
         """The schema of `to_pyarrow`, as a `pyarrow.Schema`."""
-        schema: pyarrow.Schema = _needs("pyarrow", "Scan.schema").schema(_Schema(self._native))
-        return schema
+        return _reading.schema(self._native)
 
     def _repr_html_(self) -> str:
         from strandline import _html
 
-        return _html.scan(self)
+        return _html.scan(repr(self), self._native)
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema of `__arrow_c_stream__`, in a capsule."""
@@ -138,10 +127,7 @@ class Scan:
         progress : bool or callable, default False
             As in `to_batches`.
         """
-        module = _needs("pyarrow", "Scan.to_pyarrow")
-        scan, batches = self._read(False, progress)
-        table: pyarrow.Table = module.Table.from_batches(map(module.record_batch, batches), scan.schema)
-        return table
+        return _reading.table(self._native, False, progress)
 
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
         """Read the scan as pyarrow batches; only a few of them are in memory at a time.
@@ -170,36 +156,8 @@ class Scan:
         ...     table = scan.to_pyarrow(progress=lambda read, total: print(f"{read} of {total}"))
         9 of 9
         """
-        module = _needs("pyarrow", "Scan.to_batches")
-        return (module.record_batch(batch) for batch in self._batches(False, progress))
-
-    def _batches(self, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
-        return self._reported(self._native.batches(views), progress)
-
-    def _reported(self, batches: NativeBatches, progress: Progress) -> Iterator[NativeBatch]:
-        if progress is False:
-            return batches
-        from strandline._progress import reported
-
-        return reported(batches, progress, self.topic)
-
-    def _read(self, views: bool, progress: Progress) -> tuple[Scan, list[NativeBatch]]:
-        """Read the whole scan; return the batches, and the scan with their columns, which fit every value."""
-        batches = self._native.batches(views, whole=True)
-        read = list(self._reported(batches, progress))
-        if not batches.outgrown:
-            return self, read
-        del read
-        scan = self._widened()
-        return scan, list(scan._batches(views, progress))
-
-    def _widened(self) -> Scan:
-        """Return the same scan with columns that fit every value."""
-        return Scan(self._native.widened())
-
-    def _reader(self, progress: Progress = False) -> pyarrow.RecordBatchReader:
-        reader = _needs("pyarrow", "this").RecordBatchReader
-        return reader.from_batches(self.schema, self.to_batches(progress=progress))
+        module = needs("pyarrow", "Scan.to_batches")
+        return (module.record_batch(batch) for batch in _reading.batches(self._native, False, progress))
 
     def to_pandas(self, *, progress: Progress = False, **options: Any) -> pandas.DataFrame:
         """Read the whole scan into a `pandas.DataFrame`.
@@ -211,11 +169,11 @@ class Scan:
         **options
             The options of `pyarrow.Table.to_pandas`.
         """
-        _needs("pandas", "Scan.to_pandas")
-        _needs("pyarrow", "Scan.to_pandas")
+        needs("pandas", "Scan.to_pandas")
+        needs("pyarrow", "Scan.to_pandas")
         from strandline._pandas import to_pandas
 
-        return to_pandas(self, progress, options)
+        return to_pandas(self._native, progress, options)
 
     def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
         """Read the whole scan into a `polars.DataFrame`.
@@ -225,10 +183,10 @@ class Scan:
         progress : bool or callable, default False
             As in `to_batches`.
         """
-        _needs("polars", "Scan.to_polars")
+        needs("polars", "Scan.to_polars")
         from strandline._polars import to_polars
 
-        return to_polars(self, progress)
+        return to_polars(self._native, progress)
 
     def scan_polars(self) -> polars.LazyFrame:
         """Return a `polars.LazyFrame` of the scan: only the columns and rows that a query needs are read.
@@ -242,10 +200,10 @@ class Scan:
         ...     lazy.filter(pl.col("offset") > 6).select("value").collect().to_series().to_list()
         ['7', '8']
         """
-        _needs("polars", "Scan.scan_polars")
+        needs("polars", "Scan.scan_polars")
         from strandline._polars import scan_polars
 
-        return scan_polars(self)
+        return scan_polars(self._native)
 
     def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None) -> duckdb.DuckDBPyRelation:
         """Return a DuckDB relation that reads only what its queries need.
@@ -266,16 +224,16 @@ class Scan:
         ...     flights.aggregate("key, count(*) as flights").order("key").fetchall()
         [('AA', 1), ('UA', 2)]
         """
-        module = _needs("duckdb", "Scan.to_duckdb")
+        module = needs("duckdb", "Scan.to_duckdb")
         relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(self.dataset())
         return relation
 
     def dataset(self) -> pyarrow.dataset.Dataset:
         """Return a `pyarrow.dataset.Dataset` with exact filters that pushes down columns, offsets and partitions."""
-        _needs("pyarrow.dataset", "Scan.dataset")
+        needs("pyarrow.dataset", "Scan.dataset")
         from strandline._dataset import ScanDataset
 
-        return ScanDataset(self)
+        return ScanDataset(self._native)
 
     def count(self) -> int:
         """Count the records from the headers of their batches, without decompressing or decoding them."""
@@ -295,10 +253,10 @@ class Scan:
         **options
             The options of `pyarrow.parquet.ParquetWriter`.
         """
-        _needs("pyarrow.parquet", "Scan.write_parquet")
+        needs("pyarrow.parquet", "Scan.write_parquet")
         from strandline._parquet import write
 
-        return write(self, where, progress, options)
+        return write(self._native, where, progress, options)
 
     def select(self, columns: Sequence[str]) -> Scan:
         """Return the same scan with only these of its columns, in this order.
@@ -416,15 +374,3 @@ def _restore(state: dict[str, Any]) -> Scan:
     from strandline._strandline import NativeScan
 
     return Scan(NativeScan.restore(state))
-
-
-class _Schema:
-    """The schema in the layout that pyarrow can process."""
-
-    __slots__ = ("_native",)
-
-    def __init__(self, native: NativeScan) -> None:
-        self._native = native
-
-    def __arrow_c_schema__(self) -> object:
-        return self._native.schema(False)

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline._optional import needs
 from strandline.errors import ClosedError
-from strandline.scan import _needs
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -48,7 +48,7 @@ class Stream:
     def __init__(self, native: NativeStream) -> None:
         """Wrap the result of `Topic.stream`."""
         self._native = native
-        self._pyarrow = _needs("pyarrow", "Topic.stream")
+        self._pyarrow = needs("pyarrow", "Topic.stream")
 
     @property
     def topic(self) -> str:

@@ -190,8 +190,8 @@ def test_a_filter_bounds_what_is_read_and_is_exact(either: sl.Topic) -> None:
         assert dataset.to_table(columns=["key"], filter=filter).to_pylist() == [{"key": row["key"]} for row in expected]
         assert dataset.count_rows(filter=filter) == len(expected)
         if ranges is not None:
-            assert list(narrow(scan, of_polars(expression)).ranges.values()) == ranges
-            assert list(narrow(scan, of_pyarrow(filter)).ranges.values()) == ranges
+            assert list(sl.Scan(narrow(scan._native, of_polars(expression))).ranges.values()) == ranges
+            assert list(sl.Scan(narrow(scan._native, of_pyarrow(filter))).ranges.values()) == ranges
     assert scan.scan_polars().select("key").head(2).collect().to_series().to_list() == ["k0", "k3"]
     relation = scan.to_duckdb()
     assert relation.filter('"offset" > 97 and partition = 2').project("key").fetchall() == [("k296",), ("k299",)]

@@ -1,0 +1,69 @@
+"""Reads the native part of a scan: as batches, whole, or as objects of pyarrow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline._optional import needs
+from strandline._progress import Progress, reported
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    import pyarrow
+
+    from strandline._strandline import NativeBatch, NativeScan
+
+
+def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
+    """Read batch by batch; with `views`, bytes have view types unless the scan has another layout."""
+    return reported(scan.batches(views), progress, scan.topic)
+
+
+def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
+    """Read the whole scan; return the scan with columns that fit every value, and its batches."""
+    reader = scan.batches(views, whole=True)
+    read = list(reported(reader, progress, scan.topic))
+    if not reader.outgrown:
+        return scan, read
+    del read
+    scan = scan.widened()
+    return scan, list(batches(scan, views, progress))
+
+
+def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
+    """Return the scan with those of its columns that have these names."""
+    return scan.select([name for name, _ in scan.columns if name in names])
+
+
+def schema(scan: NativeScan, views: bool = False) -> pyarrow.Schema:
+    """Return the schema of the batches."""
+    found: pyarrow.Schema = needs("pyarrow", "Scan.schema").schema(Exported(scan, views))
+    return found
+
+
+def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.Table:
+    """Read the whole scan into a table."""
+    module = needs("pyarrow", "Scan.to_pyarrow")
+    scan, read = whole(scan, views, progress)
+    made: pyarrow.Table = module.Table.from_batches(map(module.record_batch, read), schema(scan, views))
+    return made
+
+
+class Exported:
+    """A scan for libraries with Arrow's PyCapsule interface."""
+
+    __slots__ = ("_scan", "_views")
+
+    def __init__(self, scan: NativeScan, views: bool) -> None:
+        """Wrap a scan; with `views`, bytes have view types unless the scan has another layout."""
+        self._scan = scan
+        self._views = views
+
+    def __arrow_c_schema__(self) -> object:
+        """Return the schema in a capsule."""
+        return self._scan.schema(self._views)
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return the rows in a capsule."""
+        return self._scan.stream(requested_schema, self._views)
