@@ -16,6 +16,7 @@ use super::Pairs;
 pub use super::cells::Decimal;
 use super::cells::{Odd, Seen, Type, boolean, is_missing};
 use super::odd_rows::{OddRow, OddRows};
+use super::padding::Unpadded;
 
 /// The separators that are tried, unless one is given.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -57,7 +58,7 @@ type Whole<R> = Chain<Chain<Cursor<Vec<u8>>, R>, &'static [u8]>;
 
 /// The rows of a source, without a first line that only declares the separator.
 struct Rows<R> {
-    reader: csv::Reader<Whole<R>>,
+    reader: csv::Reader<Unpadded<Whole<R>>>,
     separator: u8,
     /// The number of cells per row, as far as the beginning shows.
     width: usize,
@@ -96,7 +97,7 @@ impl<R: Read> Rows<R> {
             .flexible(true)
             .trim(trim)
             // The last row ends with its line, too, so that lines can be counted.
-            .from_reader(Cursor::new(beginning).chain(source).chain(&b"\n"[..]));
+            .from_reader(Unpadded::new(Cursor::new(beginning).chain(source).chain(&b"\n"[..]), separator));
         Ok(Rows { reader, separator, width, taken, record: csv::StringRecord::new(), line: 0, again: false })
     }
 
@@ -164,8 +165,8 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
 }
 
 fn split(beginning: &[u8], separator: u8) -> Option<Split> {
-    let reader =
-        csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(beginning);
+    let text = Unpadded::new(beginning, separator);
+    let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
     let mut counts: Vec<usize> = reader.into_byte_records().map_while(Result::ok).map(|record| record.len()).collect();
     if beginning.len() as u64 == BEGINNING {
         // The last row may be incomplete.

@@ -6,6 +6,7 @@
 //! | [`text`] | converting any encoding to UTF-8 |
 //! | [`csv`] | a table of cells, which become JSON objects: [`Csv`] |
 //! | `cells` | recognising numbers and their decimal sign |
+//! | `padding` | removing blanks around quoted cells |
 //! | `odd_rows` | recognising units and totals, which are no records |
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`Lines`] |
 //!
@@ -18,6 +19,7 @@ pub mod csv;
 pub mod lines;
 mod odd_rows;
 pub mod packed;
+mod padding;
 pub mod text;
 mod values;
 
