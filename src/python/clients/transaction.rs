@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use strandline::client::{ClientError, Result};
+use strandline::protocol::ErrorCode;
 
 use crate::clients::consumer::group_offsets;
 use crate::clients::producer_state::Inner;
@@ -104,6 +105,17 @@ impl Shared {
 }
 
 impl Inner {
+    /// Returns `PRODUCER_FENCED` instead of an error about an old epoch, if another producer is the reason.
+    async fn with_reason(&self, error: ClientError) -> ClientError {
+        if error.code() != Some(ErrorCode::INVALID_PRODUCER_EPOCH) || !self.sender().must_abort() {
+            return error;
+        }
+        // The commit of a failed transaction commits nothing: it finds out whether the transaction timed out.
+        self.flush().await;
+        let reason = self.sender().commit_transaction().await.err();
+        reason.filter(|reason| reason.code() == Some(ErrorCode::PRODUCER_FENCED)).unwrap_or(error)
+    }
+
     /// Commits the transaction. If a record was not written, it is aborted instead, and the error is returned.
     async fn commit(&self) -> Result<()> {
         self.flush().await;
@@ -191,7 +203,10 @@ faces! {
                     return Err(not_open());
                 }
                 let (committer, offsets) = group_offsets.await?;
-                inner.sender().send_offsets(&committer, &offsets).await
+                match inner.sender().send_offsets(&committer, &offsets).await {
+                    Err(error) => Err(inner.with_reason(error).await),
+                    sent => sent,
+                }
             };
             Ok(Call::new(sending, nothing))
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | none, or a temporary error | the request is repeated, as long as it is needed |
 //! | an old epoch, from the transaction coordinator | another producer has taken over, so this one cannot be used any more |
+//! | the same to the offsets of a transaction that has written nothing | the same |
 //! | the same to a commit, with `transaction.version` 2 | an abort follows, which shows whether that is so |
 //! | no open transaction, to an abort | it is aborted |
 //! | another error to a commit | nothing is committed, unless an earlier attempt had no answer |
@@ -133,6 +134,8 @@ impl Transaction {
     fn refused(&mut self, step: Step, error: ClientError, is_answer: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
+            // A transaction that has written nothing cannot have timed out.
+            Step::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
             Step::CommitOffsets => self.fail(error),
             Step::End { committed: true }
                 if self.raises_epoch && matches!(self.phase, Phase::Ending { .. }) && is_old_epoch(&error) =>
