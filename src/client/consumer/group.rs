@@ -302,7 +302,8 @@ impl Link {
         if !others.is_empty() {
             tracing::warn!(
                 "group {} is rebalancing and waits until its other members poll ({}), or at first for more members \
-                 (group.initial.rebalance.delay.ms)",
+                 (group.initial.rebalance.delay.ms): close an earlier consumer that is no longer used; one whose \
+                 process has ended is removed after its session.timeout.ms",
                 self.group,
                 others.join(", ")
             );

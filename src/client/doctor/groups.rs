@@ -76,8 +76,10 @@ fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: 
             report.problem(
                 Code::Rebalancing,
                 format!(
-                    "Group {id} is still rebalancing after a second, and its members receive no records meanwhile: each \
-                     of them must poll more often than max.poll.interval.ms ({who})."
+                    "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
+                     waits for a member that does not poll ({who}). Close an earlier consumer that is no longer used. A \
+                     member whose process has ended is removed after its session.timeout.ms; the others must poll more \
+                     often than max.poll.interval.ms."
                 ),
             );
         } else {
@@ -135,7 +137,11 @@ fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: 
 
 /// Returns a member by its client id and host.
 fn named(member: &GroupMember) -> String {
-    format!("{} at {}", member.client_id, member.host.trim_start_matches('/'))
+    let name = if member.client_id.is_empty() { &member.id } else { &member.client_id };
+    match member.host.trim_start_matches('/') {
+        "" => name.clone(),
+        host => format!("{name} at {host}"),
+    }
 }
 
 /// The committed offset and the log of a partition.
