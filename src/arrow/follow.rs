@@ -25,7 +25,7 @@ use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
 use super::ScanError;
-use super::json::count;
+use super::json::{Inference, count};
 use super::parts::ScanParts;
 use super::rows::{Finished, Rows};
 use super::schema::Shape;
@@ -135,6 +135,12 @@ pub struct Follow {
     /// Whether the cluster has returned metadata of the topic.
     met: bool,
     left_out: BTreeMap<String, u64>,
+    /// The offset after the returned rows of each partition.
+    positions: BTreeMap<i32, Offset>,
+    /// Whether the fields of JSON values are still to be inferred.
+    infers: bool,
+    /// The columns to choose then; `None` for all.
+    columns: Option<Vec<(String, String)>>,
 }
 
 impl Follow {
@@ -159,6 +165,9 @@ impl Follow {
             consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
         Ok(Follow {
+            positions: if consumer.config().group_id.is_some() { BTreeMap::new() } else { begins.clone() },
+            infers: false,
+            columns: None,
             commits: commits && consumer.config().group_id.is_some(),
             consumer,
             topic: parts.topic.as_str().into(),
@@ -175,6 +184,22 @@ impl Follow {
             met: false,
             left_out: BTreeMap::new(),
         })
+    }
+
+    /// Infers the fields of JSON values from the first rows that have any, and then chooses these columns.
+    pub fn infer_from_first_rows(&mut self, columns: Option<Vec<(String, String)>>) {
+        (self.infers, self.columns) = (true, columns);
+    }
+
+    /// Returns its columns.
+    pub fn shape(&self) -> &Shape {
+        &self.shape
+    }
+
+    /// Returns the offset after the returned rows of each partition. A member of a group has only the partitions of
+    /// which it has returned rows.
+    pub fn positions(&self) -> &BTreeMap<i32, Offset> {
+        &self.positions
     }
 
     /// Returns the schema of its batches.
@@ -383,8 +408,27 @@ impl Follow {
         ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context).into()
     }
 
+    /// Fixes the columns, if the collected rows have fields.
+    fn infer(&mut self) -> Result<(), ScanError> {
+        let named = self.shape.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
+        let mut inference = Inference::new(named);
+        for batch in &self.gathered.batches {
+            batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
+        }
+        let json = inference.finish().map_err(ScanError::Invalid)?;
+        if json.fields().iter().any(|field| !field.data_type().is_null()) {
+            self.infers = false;
+        }
+        self.shape = Shape { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
+        self.schema = self.shape.schema();
+        Ok(())
+    }
+
     /// Returns the collected rows as a record batch, up to a record that cannot be decoded: that one is reported next.
     fn hand_out(&mut self) -> Result<RecordBatch, ScanError> {
+        if self.infers {
+            self.infer()?;
+        }
         let mut rows = Rows::new(&self.shape, self.schema.clone(), usize::MAX, false);
         for batch in &self.gathered.batches {
             rows.add_fetched(batch);
@@ -395,6 +439,7 @@ impl Follow {
         }
         left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
         for batch in self.gathered.take(made.num_rows()) {
+            self.positions.insert(batch.partition().partition, batch.next_offset());
             let leader_epoch = batch.leader_epoch();
             let committed = CommittedOffset { leader_epoch, ..CommittedOffset::new(batch.next_offset()) };
             self.given.insert(TopicPartition::clone(batch.partition()), committed);

@@ -10,6 +10,7 @@
 //! | `rows`, `column`, `headers`, `json`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
 //! | `maps` | maps without duplicate keys |
 //! | [`scan`] | a bounded snapshot, and the reader of its rows ([`Scan`], [`ScanReader`]) |
+//! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
 //! | `infer` | inferring the columns of JSON values |
 //! | [`schema_values`] | the columns of values with a schema in a registry |
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
@@ -56,6 +57,7 @@ pub mod schema_values;
 mod send;
 pub mod source;
 pub mod store;
+mod times;
 
 pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;
@@ -67,6 +69,7 @@ pub use schema::{Binary, Column, Decoding, Shape};
 pub use schema_values::catalog::{Form, ValueSchemas};
 pub use send::TableSender;
 pub use source::{Chunk, Cursor, LogSource, PartitionRange, Source};
+pub use times::Times;
 
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use super::ScanError;
 use super::scan::Scan;
 use super::schema::{Column, Shape};
 use super::source::{PartitionRange, SharedSource};
+use super::times::Times;
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct ScanParts {
     pub limit: Option<u64>,
     /// Whether records of open and aborted transactions are left out.
     pub read_committed: bool,
+    /// The timestamps of the rows.
+    pub times: Times,
 }
 
 impl Scan {
@@ -41,6 +44,7 @@ impl Scan {
             batch_rows: self.batch_rows,
             limit: self.limit,
             read_committed: self.read_committed,
+            times: self.times,
         }
     }
 
@@ -49,7 +53,7 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
     pub fn of_parts(source: SharedSource, parts: ScanParts) -> Result<Scan, ScanError> {
-        let ScanParts { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed } = parts;
+        let ScanParts { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times } = parts;
         shape.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
@@ -67,7 +71,7 @@ impl Scan {
                                                    must ascend from at least 0"
             )));
         }
-        Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed })
+        Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed, times, may_lack_rows: false })
     }
 
     /// Splits the scan into `count` scans with about the same number of offsets each, which together have its rows;

@@ -39,6 +39,8 @@ pub enum Made {
     Object(Vec<String>),
     /// A JSON object of all columns without another use.
     Rest,
+    /// The same, with the columns of the key.
+    RestAndKey,
 }
 
 /// How the partition of a record is chosen.
@@ -115,11 +117,11 @@ impl TablePlan {
     pub fn new(schema: &Schema, options: &TableOptions) -> Result<TablePlan, SendError> {
         let columns = Columns::of(schema);
         let mut used: HashSet<&String> = HashSet::new();
-        for made in [&options.key, &options.value] {
+        for made in [&options.key, &options.value].into_iter().filter(|_| options.value != Made::RestAndKey) {
             match made {
                 Made::Column(name) => drop(used.insert(name)),
                 Made::Object(names) => used.extend(names),
-                Made::Null | Made::Rest => {}
+                Made::Null | Made::Rest | Made::RestAndKey => {}
             }
         }
         used.extend(options.timestamp.iter().chain(&options.headers));
@@ -144,7 +146,7 @@ impl TablePlan {
                 "no column is left for the {what}, because the other options use all of them: name a column for the \
                  {what}"
             ))),
-            Made::Rest => object(&columns, what, &rest),
+            Made::Rest | Made::RestAndKey => object(&columns, what, &rest),
         };
         let partition = match &options.partition {
             Placed::ByKey => Target::ByKey,

@@ -21,6 +21,7 @@ use super::json::{JsonBuilder, Misfit, Reason};
 use super::problems::Problems;
 use super::schema::{Column, Inferred, OnError, Shape};
 use super::schema_values::{KEY, SchemaBuilder};
+use super::times::Times;
 
 /// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
 /// have 32-bit positions.
@@ -50,6 +51,8 @@ pub(super) struct Rows<'a> {
     gathered: Vec<u8>,
     /// The largest number of rows; later records are not parsed.
     most: usize,
+    /// The timestamps of the records that [`Rows::add`] takes.
+    pub(super) times: Times,
 }
 
 /// The collected rows.
@@ -96,6 +99,7 @@ impl<'a> Rows<'a> {
             held: 0,
             gathered: Vec::new(),
             most,
+            times: Times::default(),
         }
     }
 
@@ -134,6 +138,7 @@ impl<'a> Rows<'a> {
                 Some(aborted) => aborted.drops(&batch).map_err(wrong)?,
                 None => false,
             };
+            let dropped = dropped || self.times.excludes(&batch);
             if dropped || batch.is_control() || batch.last_offset() < range.start || batch.base_offset() >= range.end {
                 continue;
             }
@@ -224,7 +229,7 @@ impl<'a> Rows<'a> {
         let at = |piece: Option<&[u8]>| piece.map_or(0, |piece| (piece.as_ptr() as usize - start) as u32);
         for record in batch.records(&block[body]) {
             let record = record?;
-            if !range.contains(&record.offset) {
+            if !range.contains(&record.offset) || !self.times.contains(record.timestamp) {
                 continue;
             }
             if self.offsets.len() >= self.most {

@@ -22,6 +22,7 @@ use super::json::count;
 use super::rows::{Finished, Rows};
 use super::schema::{Binary, Inferred, Shape};
 use super::source::{Cursor, PartitionRange, SharedSource};
+use super::times::{Search, Times};
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -41,11 +42,15 @@ pub enum Position {
     Offset(Offset),
     /// An offset for each partition; a partition without an entry starts at its first record, or ends after its last.
     Offsets(BTreeMap<i32, Offset>),
-    /// The first record at or after this time, as Kafka looks it up (offsetsForTimes): the log is not sorted by time.
+    /// This time: the scan has no older record if this is its start, and only older ones if this is its end.
     Time(Timestamp),
 }
 
 impl Position {
+    fn time(&self) -> Option<Timestamp> {
+        if let Position::Time(timestamp) = self { Some(*timestamp) } else { None }
+    }
+
     /// Parses a duration back from `now`: "500ms", "90s", "15m", "12h", "7d". Returns `None` for any other text.
     pub fn ago(text: &str, now: Timestamp) -> Option<Position> {
         let millis = duration_millis(text)?;
@@ -96,6 +101,9 @@ pub struct Scan {
     pub(super) batch_rows: usize,
     pub(super) limit: Option<u64>,
     pub(super) read_committed: bool,
+    pub(super) times: Times,
+    /// Whether records in its times may follow its last offsets.
+    pub(super) may_lack_rows: bool,
 }
 
 impl Scan {
@@ -104,6 +112,15 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] for a missing partition and conflicting columns; the errors of the source.
     pub fn new(source: SharedSource, options: ScanOptions) -> Result<Scan, ScanError> {
+        Scan::searching(source, options, false)
+    }
+
+    /// Like [`Scan::new`]. With `to_end`, a scan that ends at a time searches even a remote topic to its end for older
+    /// records; otherwise see [`Scan::may_lack_rows`].
+    ///
+    /// # Errors
+    /// The errors of [`Scan::new`].
+    pub fn searching(source: SharedSource, options: ScanOptions, to_end: bool) -> Result<Scan, ScanError> {
         let ScanOptions { start, end, partitions, shape, batch_rows, limit, read_committed } = options;
         shape.check()?;
         if batch_rows == 0 {
@@ -120,11 +137,23 @@ impl Scan {
         }
         let begins = resolve(&source, &bounds, &start, |bound| bound.start)?;
         let ends = resolve(&source, &bounds, &end, |bound| bound.end)?;
-        let ranges = bounds.iter().zip(begins.into_iter().zip(ends)).map(|(bound, (start, end))| {
-            let end = end.clamp(bound.start, bound.end);
-            PartitionRange { partition: bound.partition, start: start.clamp(bound.start, end), end }
-        });
-        Ok(Scan { ranges: ranges.collect(), source, shape, batch_rows, limit, read_committed })
+        let times = Times { start: start.time(), end: end.time() };
+        let mut search = Search::new(&source, times, to_end);
+        let mut ranges = Vec::with_capacity(bounds.len());
+        for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
+            let (start, mut end) = (start.clamp(bound.start, bound.end), end.clamp(bound.start, bound.end));
+            if times.end.is_some() {
+                end = search.end_in(PartitionRange { start: start.max(end), ..*bound })?;
+            }
+            ranges.push(PartitionRange { partition: bound.partition, start: start.min(end), end });
+        }
+        let may_lack_rows = search.is_partial;
+        Ok(Scan { ranges, source, shape, batch_rows, limit, read_committed, times, may_lack_rows })
+    }
+
+    /// Returns whether records before its end time may be missing, because a remote topic was not searched to its end.
+    pub fn may_lack_rows(&self) -> bool {
+        self.may_lack_rows
     }
 
     /// Returns the topic.
@@ -171,7 +200,7 @@ impl Scan {
         Scan { ranges: narrowed.collect(), ..self.clone() }
     }
 
-    /// Returns the same scan from the first record that is not older than `timestamp`, in each partition.
+    /// Returns the same scan without the records that are older than `timestamp`.
     ///
     /// # Errors
     /// The errors of the source.
@@ -182,7 +211,8 @@ impl Scan {
             let start = found.get(&range.partition).copied().unwrap_or(range.end);
             PartitionRange { start: start.clamp(range.start, range.end), ..*range }
         });
-        Ok(Scan { ranges: later.collect(), ..self.clone() })
+        let times = Times { start: self.times.start.max(Some(timestamp)), ..self.times };
+        Ok(Scan { ranges: later.collect(), times, ..self.clone() })
     }
 
     /// Reads the scan from its beginning, in its own columns.
@@ -253,6 +283,7 @@ impl Scan {
             batch_rows: self.batch_rows,
             left: self.limit.unwrap_or(u64::MAX),
             read_committed: self.read_committed,
+            times: self.times,
             may_outgrow: false,
             failed: None,
             left_out: BTreeMap::new(),
@@ -260,7 +291,8 @@ impl Scan {
         }
     }
 
-    /// Returns the number of rows from the headers of the record batches, without decompressing or decoding them.
+    /// Returns the number of rows from the headers of the record batches, without decompressing or decoding them. A scan
+    /// with times also reads the timestamps of the records.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
@@ -283,13 +315,11 @@ impl Scan {
                 {
                     continue;
                 }
-                if range.start <= batch.base_offset() && batch.last_offset() < range.end {
+                if self.times.is_all() && range.start <= batch.base_offset() && batch.last_offset() < range.end {
                     count += u64::try_from(batch.record_count()).unwrap_or(0);
                     continue;
                 }
-                for record in batch.body(strandline_log::append::DECOMPRESSED_LIMIT).map_err(wrong)?.iter() {
-                    count += u64::from(range.contains(&record.map_err(wrong)?.offset));
-                }
+                count += self.times.find(&batch, &range).map_err(wrong)?.0;
             }
         }
         Ok(count.min(self.limit.unwrap_or(u64::MAX)))
@@ -369,6 +399,7 @@ pub struct ScanReader {
     batch_rows: usize,
     left: u64,
     read_committed: bool,
+    times: Times,
     may_outgrow: bool,
     /// The error to return after the rows before it.
     failed: Option<ScanError>,
@@ -441,6 +472,7 @@ impl ScanReader {
         let shape = self.shape.clone();
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
         let mut rows = Rows::new(&shape, self.own.clone(), most, self.may_outgrow);
+        rows.times = self.times;
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
             && rows.bytes() < BATCH_BYTES

@@ -36,6 +36,7 @@ pub struct TableSender<'a, I> {
     /// The number of rows before the slice.
     sent: u64,
     ended: bool,
+    oldest: Option<Timestamp>,
 }
 
 impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I> {
@@ -56,7 +57,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
             }
         }
         let clock = bulk.producer().network().connector().clock.clone();
-        Ok(TableSender { plan, batches, bulk, clock, batch: None, slice: None, sent: 0, ended: false })
+        Ok(TableSender { plan, batches, bulk, clock, batch: None, slice: None, sent: 0, ended: false, oldest: None })
     }
 
     /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
@@ -76,6 +77,11 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
             }
         }
         Ok(self.bulk.finish(deadline))
+    }
+
+    /// Returns the oldest timestamp in the table's column of timestamps, among the rows so far.
+    pub fn oldest(&self) -> Option<Timestamp> {
+        self.oldest
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned
@@ -126,6 +132,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
             let number = first + row as u64;
             let sent = match made {
                 Ok(record) => {
+                    self.oldest = self.oldest.into_iter().chain(record.timestamp).min();
                     let record = Record { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
                 }

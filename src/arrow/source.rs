@@ -57,6 +57,11 @@ pub trait Source: fmt::Debug + Send + Sync {
         Uuid::ZERO
     }
 
+    /// Returns whether the records are on this machine, so that reading them needs no network.
+    fn is_local(&self) -> bool {
+        false
+    }
+
     /// Returns the partitions, with their first offset and the offset after the last readable record.
     ///
     /// # Errors
@@ -153,6 +158,10 @@ impl Source for LogSource {
 
     fn topic_id(&self) -> Uuid {
         self.topic_id
+    }
+
+    fn is_local(&self) -> bool {
+        true
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionRange>, ScanError> {

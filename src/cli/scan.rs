@@ -55,6 +55,9 @@ pub(super) struct ScanTopic {
     /// End, in the same forms; the record there is not included
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
+    /// With a time as the end: search a remote topic to its end for older records, however large it is
+    #[arg(long)]
+    read_to_end: bool,
     /// Read only these partitions
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
@@ -239,7 +242,10 @@ impl ScanTopic {
 
     fn write(&self, source: SharedSource, options: ScanOptions, schemas: Schemas) -> Result<(), Failure> {
         let shape = options.shape.clone();
-        let scan = Scan::new(source, options)?;
+        let scan = Scan::searching(source, options, self.read_to_end)?;
+        if scan.may_lack_rows() {
+            eprintln!("strandline: rows may be missing if timestamps are not sorted: --read-to-end finds them");
+        }
         // One additional row is read, to find out whether there are more.
         let most = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let scan = most.map_or(scan.clone(), |most| scan.with_limit(most + 1));
