@@ -45,6 +45,9 @@ class _Bounds:
 
 def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     """Return the scan without offsets that cannot match."""
+    if scan.most is not None:
+        # The limit counts the rows before the filter.
+        return scan
     shown = dict(scan.columns)
     bounds = _Bounds()
     for name, operator, value in comparisons:

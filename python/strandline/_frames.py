@@ -1,4 +1,4 @@
-"""Frames of pandas and polars as Arrow data, for `Producer.send_table`.
+"""Frames of pandas and polars, and lists of dicts, as Arrow data, for `Producer.send_table`.
 
 Their own export to Arrow adds the row numbers of pandas, writes a period as a number and an object as its address, and
 refuses some types. Here each column keeps what it shows, or an error names it.
@@ -11,10 +11,13 @@ import enum
 import json
 import numbers
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
+
+from strandline._optional import needs
 
 if TYPE_CHECKING:
     import pandas
@@ -22,7 +25,9 @@ if TYPE_CHECKING:
     import pyarrow
 
 
-def exported(data: object, whole: list[str], timestamp: str | None) -> tuple[object, list[str]]:
+def exported(
+    data: object, whole: list[str], timestamp: str | None, keys: list[str], values: list[str], is_json: bool
+) -> tuple[object, list[str]]:
     """Return an object that exports Arrow data, and the names of its columns whose text is JSON.
 
     Parameters
@@ -33,9 +38,93 @@ def exported(data: object, whole: list[str], timestamp: str | None) -> tuple[obj
         The columns whose cells are keys, values, partitions or headers, rather than fields of a JSON object.
     timestamp : str, optional
         The column of timestamps.
+    keys, values : list of str
+        The columns that are named for the key and for the value.
+    is_json : bool
+        Whether the value is JSON, rather than Avro or Protobuf.
     """
+    table: Any
+    if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
+        named = [*whole, *filter(None, [timestamp])]
+        table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json)
+    else:
+        table, json_columns = _of_frame(data, whole, timestamp, keys)
+    if is_json:
+        return table, json_columns
+    for name in json_columns:
+        if name not in keys:
+            table = _without_quotes(table, name)
+    return table, [name for name in json_columns if name in keys]
+
+
+def _without_quotes(table: Any, name: str) -> object:
+    """Replace the JSON strings in a column with their text: Avro and Protobuf write the cells as they are."""
+    of_polars = hasattr(table, "with_columns")
+    cells = table[name].to_list() if of_polars else table[name].to_pylist()
+    texts = [json.loads(cell) if cell is not None and cell.startswith('"') else cell for cell in cells]
+    if of_polars:
+        return table.with_columns(sys.modules["polars"].Series(name, texts, table[name].dtype))
+    return table.set_column(table.column_names.index(name), name, sys.modules["pyarrow"].array(texts, "string"))
+
+
+def _of_rows(
+    rows: Sequence[Mapping[Any, object]], whole: list[str], named: list[str], is_json: bool
+) -> tuple[pyarrow.Table, list[str]]:
+    """Convert dicts, whose fields may differ, to a table."""
+    pa = needs("pyarrow", "send_table of a list")
+    if not rows:
+        return pa.table({name: pa.nulls(0) for name in [*named, "value"]}), []
+    columns, json_columns = {}, []
+    for field in dict.fromkeys(field for row in rows for field in row):
+        name, cells = _name(field), [row.get(field) for row in rows]
+        kinds = {_group(type(cell)) for cell in cells if cell is not None}
+        # pyarrow adds fields to nested dicts, and converts integers beside floats.
+        is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)
+        if is_exact or (not is_json and (len(kinds) == 1 or kinds == {numbers.Integral, numbers.Real})):
+            with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+                columns[name] = pa.array(cells, from_pandas=True)
+                continue
+        if name in whole:
+            columns[name] = _whole_cells(cells, name)
+            continue
+        columns[name] = pa.array(_texts(cells, (cell is None for cell in cells), name), pa.string())
+        json_columns.append(name)
+    return pa.table(columns), json_columns
+
+
+def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
+    """Convert cells of several kinds that are keys, values or headers by themselves."""
+    import pyarrow as pa
+
+    if all(isinstance(cell, Mapping | None) for cell in cells):
+        with suppress(pa.ArrowException, TypeError):
+            return pa.array(cells, pa.map_(pa.string(), pa.binary()))
+    elif all(isinstance(cell, str | bytes | None) for cell in cells):
+        return pa.array(cells, pa.binary())
+    kinds = ", ".join(sorted({type(cell).__name__ for cell in cells if cell is not None}))
+    raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
+
+
+def _check_key(series: pandas.Series, name: str) -> None:
+    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes."""
+    import numpy as np
+
+    if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
+        return
+    present = series.dropna()
+    if 0 < len(present) < len(series) and (present % 1 == 0).all():
+        raise ValueError(
+            f"key: column {name!r} is {series.dtype} with whole numbers and a null, so pandas probably made floats of "
+            f"integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or 'Float64' for float keys"
+        )
+
+
+def _of_frame(data: object, whole: list[str], timestamp: str | None, keys: list[str]) -> tuple[object, list[str]]:
     pandas, polars = sys.modules.get("pandas"), sys.modules.get("polars")
     if pandas is not None and isinstance(data, pandas.DataFrame):
+        for at, name in enumerate(data.columns):
+            if str(name) in keys:
+                _check_key(data.iloc[:, at], str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _of_pandas(data, whole, timestamp)
@@ -43,6 +132,8 @@ def exported(data: object, whole: list[str], timestamp: str | None) -> tuple[obj
         return _of_polars(data, whole)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")
+    elif isinstance(data, dict):
+        raise TypeError("data is dict: write [data] for one row, or pyarrow.table(data) for a dict of columns")
     return data, []
 
 
@@ -263,6 +354,8 @@ def _of_library(value: object) -> str:
             return written(known.astype(f"{kind.__name__}[us]").item())
         if known.dtype.kind != "c":
             return written(known.tolist())
+    if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
+        return written(value.as_py())
     if kind.__name__ == "Period":
         return f'"{value}"'
     if kind.__name__ == "Interval":

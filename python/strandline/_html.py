@@ -13,6 +13,7 @@ from html import escape
 from threading import Thread
 from typing import TYPE_CHECKING, Literal, TypeVar
 
+from strandline import _preview
 from strandline.errors import KafkaError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -33,6 +34,8 @@ _T = TypeVar("_T")
 PATIENCE = 5.0
 # The largest number of rows in a table.
 _ROWS = 20
+# The number of rows that a topic or a scan shows of itself.
+_FIRST = 5
 
 
 # The bars of a sparkline by height; an empty interval has none.
@@ -66,11 +69,14 @@ def _page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]],
     content = f"<div>{escape(sentence)}</div>" + (f"<div>{escape(note)}</div>" if note else "")
     if not rows:
         return content
-    cells = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
-    cells += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows[:_ROWS]]
-    table = "".join(f"<tr>{row}</tr>" for row in cells)
     more = f"<div>and {len(rows) - _ROWS:,} more</div>" if len(rows) > _ROWS else ""
-    return f"{content}<table>{table}</table>{more}"
+    return f"{content}{_table(heads, rows[:_ROWS])}{more}"
+
+
+def _table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    cells = ["".join(f"<th>{escape(head)}</th>" for head in heads)]
+    cells += ["".join(f"<td>{escape(_text(cell))}</td>" for cell in row) for row in rows]
+    return f"<table>{''.join(f'<tr>{row}</tr>' for row in cells)}</table>"
 
 
 def _text(cell: object) -> str:
@@ -147,7 +153,27 @@ def topic(topic: Topic, admin: Admin) -> str:
         rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(topic.records_over_time(24))))
     except KafkaError:
         return _page(repr(topic), (), ())
-    return _page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
+    partitions = _page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
+    return partitions + _records(lambda: _first_records(topic)) if any(row[3] for row in rows) else partitions
+
+
+def _first_records(topic: Topic) -> _preview.Cells:
+    """Read the first records of a topic, with a column for each field if they are JSON objects."""
+    scan = topic.scan()._native
+    if _preview.has_objects(scan, _FIRST):
+        # Other text begins with a brace too; it is shown as bytes.
+        with suppress(ValueError):
+            return _preview.cells(topic.scan(value="json", limit=_FIRST)._native, _FIRST)
+    return _preview.cells(scan, _FIRST)
+
+
+def _records(read: Callable[[], _preview.Cells]) -> str:
+    """Show rows below the types of their columns, or why they cannot be read."""
+    try:
+        heads, rows = in_time(read)
+    except (KafkaError, ImportError, ValueError) as error:
+        return f"<p>{escape(str(error))}</p>"
+    return _table(heads, rows)
 
 
 def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
@@ -231,9 +257,14 @@ def diagnosis(diagnosis: Diagnosis) -> str:
 
 
 def scan(sentence: str, scan: NativeScan) -> str:
-    """Show the offsets of a scan in each partition."""
+    """Show the offsets of a scan in each partition, and its first rows."""
     rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
-    return _page(sentence, ("partition", "from", "to", "offsets"), rows)
+    return _page(sentence, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
+
+
+def records(scan: NativeScan, rows: int) -> str:
+    """Show the first rows of a scan."""
+    return _records(lambda: _preview.cells(scan, rows))
 
 
 def group(group: GroupDescription) -> str:

@@ -33,7 +33,9 @@ def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan
 
 def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
     """Return the scan with those of its columns that have these names."""
-    return scan.select([name for name, _ in scan.columns if name in names])
+    chosen = [name for name, _ in scan.columns if name in names]
+    # A scan of chosen columns does not warn about fields without a column.
+    return scan if len(chosen) == len(scan.columns) else scan.select(chosen)
 
 
 def schema(scan: NativeScan, views: bool = False) -> pyarrow.Schema:

@@ -12,8 +12,11 @@ from pathlib import Path
 from re import Pattern
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar, final
+from typing import Any, Final, Literal, NoReturn, Protocol, SupportsIndex, TypeAlias, TypeVar, final
 
+import pandas
+import polars
+import pyarrow
 from typing_extensions import Buffer, Self, disjoint_base
 
 from strandline._pool import Worked
@@ -21,7 +24,7 @@ from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
-from strandline.scan import Committed, Progress, Scan
+from strandline.scan import Committed, Preview, Progress, Scan
 from strandline.stream import Stream
 from strandline.types import (
     Acl,
@@ -93,6 +96,7 @@ __version__: Final[str]
 _T = TypeVar("_T")
 _Later: TypeAlias = Coroutine[Any, Any, _T]
 _Bytes: TypeAlias = Buffer | str
+_Payload: TypeAlias = _Bytes | dict[Any, Any]
 _Config: TypeAlias = (
     str | int | float | bool | _timedelta | PathLike[str] | Sequence[str] | SSLContext | Callable[[], Any] | None
 )
@@ -121,7 +125,16 @@ class _Array(Protocol):
 
 # Text such as "12h", or seconds.
 _Duration: TypeAlias = str | float | _timedelta
-_Position: TypeAlias = int | dict[int, int] | list[int] | _datetime | _date | _timedelta | str | Committed
+_Position: TypeAlias = (
+    SupportsIndex
+    | Mapping[Any, SupportsIndex]
+    | Sequence[SupportsIndex]
+    | _datetime
+    | _date
+    | _timedelta
+    | str
+    | Committed
+)
 _Decoding: TypeAlias = Literal["binary", "utf8", "int16", "int32", "int64", "float32", "float64"]
 _Partition: TypeAlias = TopicPartition | tuple[str, int]
 _Callback: TypeAlias = Callable[[list[TopicPartition]], object]
@@ -799,6 +812,20 @@ class Cluster(_Connected):
         InvalidRequestError
             If no broker has this id.
         """
+    def heal(self) -> None:
+        """End all faults: heal the network and the disks, stop refusing requests, and resume or start every broker.
+
+        Replicas catch up afterwards: `wait_healthy` waits for that.
+
+        Examples
+        --------
+        >>> from strandline import Cluster
+        >>> with Cluster() as cluster:
+        ...     cluster.brokers[0].kill()
+        ...     cluster.heal()
+        ...     cluster.brokers[0].state
+        'running'
+        """
     def wait_healthy(self, timeout: float = 30.0) -> None:
         """Wait until the cluster is healthy.
 
@@ -1186,7 +1213,8 @@ class Network:
 
 @final
 class Clock:
-    """The clock of a cluster; `cluster.clock`.
+    """The latest time that a `datetime` can represent.
+    The clock of a cluster; `cluster.clock`.
 
     The clock of `Cluster(clock="manual")` is frozen until `advance` moves it. Everything that the broker does by time
     uses it: retention, compaction, session timeouts, the expiry of offsets, `log_append_time`. Clients still wait in
@@ -1369,8 +1397,8 @@ class Producer(_Producers):
     def send(
         self,
         topic: str,
-        value: _Bytes | None = None,
-        key: _Bytes | None = None,
+        value: _Payload | None = None,
+        key: _Payload | None = None,
         partition: int | None = None,
         timestamp: _Moment | None = None,
         headers: _Headers | None = None,
@@ -1383,15 +1411,16 @@ class Producer(_Producers):
         Parameters
         ----------
         topic : str
-        value : bytes or str, optional
-            Bytes, anything with a buffer, or `str` (sent as UTF-8). `None` is a tombstone.
-        key : bytes or str, optional
+        value : bytes, str or dict, optional
+            Bytes, anything with a buffer, `str` (sent as UTF-8), or a dict (sent as JSON). `None` is a tombstone.
+        key : bytes, str or dict, optional
             Like `value`.
         partition : int, optional
             By default the key selects the partition, or the producer if there is no key.
         timestamp : int, datetime, date or str, optional
             The time of the event: milliseconds since 1970 (also as text), a `datetime` or `date`, pandas' or
-            numpy's, or ISO 8601. A time without a zone is in UTC. By default the current time.
+            numpy's, or ISO 8601. A time without a zone is in UTC. By default the current time. The first time that
+            is older than the retention of the topic causes a warning.
         headers : dict or list of pairs, optional
             Names (`str`) and values (bytes, `str` or `None`).
 
@@ -1422,9 +1451,11 @@ class Producer(_Producers):
     def send_table(
         self,
         topic: str,
-        data: _Stream | _Array,
+        data: _Stream | _Array | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
+        key_format: Literal["binary", "text"] = "binary",
+        keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
         partition: int | str | None = None,
@@ -1442,9 +1473,15 @@ class Producer(_Producers):
         data : table
             Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
             batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
+            Or a list of dicts, which needs pyarrow; a field that a dict lacks is null.
         key : str or list of str, optional
             A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
             `scan(key="int64")`. A list of columns becomes a JSON object. By default the key is null.
+            Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
+        key_format : {"binary", "text"}, default "binary"
+            "text" sends the column `key` as text, such as `b"42"`.
+        keep_key : bool, default False
+            Whether the default value also has the columns of the key.
         value : str or list of str, optional
             Like `key`. By default a JSON object of all columns without another use.
         partition : int or str, optional
@@ -1517,6 +1554,15 @@ class Producer(_Producers):
             On leaving it: if another producer has the same `transactional_id`. On clusters before Kafka 4.0 also after
             the time-out.
         """
+    @property
+    def produce(self) -> NoReturn:
+        """Not available: confluent-kafka's `produce` is `send`."""
+    @property
+    def poll(self) -> NoReturn:
+        """Not available: records are sent in the background, without confluent-kafka's `poll`."""
+    @property
+    def init_transactions(self) -> NoReturn:
+        """Not available: use `transaction`."""
     def __enter__(self) -> Self: ...
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
 
@@ -1556,8 +1602,8 @@ class AsyncProducer(_Producers):
     def send(
         self,
         topic: str,
-        value: _Bytes | None = None,
-        key: _Bytes | None = None,
+        value: _Payload | None = None,
+        key: _Payload | None = None,
         partition: int | None = None,
         timestamp: _Moment | None = None,
         headers: _Headers | None = None,
@@ -1599,9 +1645,11 @@ class AsyncProducer(_Producers):
     def send_table(
         self,
         topic: str,
-        data: _Stream | _Array,
+        data: _Stream | _Array | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
+        key_format: Literal["binary", "text"] = "binary",
+        keep_key: bool = False,
         value: str | list[str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
         partition: int | str | None = None,
@@ -1614,7 +1662,7 @@ class AsyncProducer(_Producers):
 
         Parameters
         ----------
-        topic, data, key, value, value_format, partition, timestamp, headers
+        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers
             As in `Producer.send_table`, with the same result and errors.
 
         Examples
@@ -1779,6 +1827,9 @@ class Delivery:
         KafkaError
             If the record was not written: the broker's error.
         """
+    @property
+    def get(self) -> NoReturn:
+        """Not available: kafka-python's `get` is `result`."""
     def done(self) -> bool:
         """Return whether the result of the record is known."""
     def __await__(self) -> Generator[object, None, RecordMetadata]: ...
@@ -1976,6 +2027,27 @@ class Message:
     @property
     def value(self) -> bytes | None:
         """The value; `None` is a tombstone, which deletes its key in a compacted topic."""
+    def json(self, part: Literal["value", "key"] = "value") -> Any:
+        """Return the value as Python objects, read as JSON; `None` if there is no value.
+
+        Parameters
+        ----------
+        part : {"value", "key"}, default "value"
+
+        Raises
+        ------
+        ValueError
+            If it is not JSON.
+
+        Examples
+        --------
+        >>> from strandline import Message
+        >>> Message("flights", 0, 0, value='{"delay": 11}').json()
+        {'delay': 11}
+        """
+    @property
+    def error(self) -> NoReturn:
+        """Not available: a consumer raises its errors."""
     def decode(self, part: Literal["value", "key"] = "value") -> Any:
         """Return the value as Python objects, by its schema: a dict for a record of Avro, Protobuf or JSON Schema.
 
@@ -2569,6 +2641,48 @@ class Topic:
         ...     [span.records for span in topic.records_over_time(4)]
         [2, 1, 0, 3]
         """
+    def head(self, rows: int = 5, **options: Any) -> Preview:
+        """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
+
+        Parameters
+        ----------
+        rows : int, default 5
+        **options
+            As in `scan`.
+        """
+    def tail(self, rows: int = 5, **options: Any) -> Preview:
+        """Return the newest rows of `scan`, as `Scan.tail` does.
+
+        Parameters
+        ----------
+        rows : int, default 5
+        **options
+            As in `scan`.
+        """
+    def to_pandas(self, **options: Any) -> pandas.DataFrame:
+        """Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
+    def to_polars(self, **options: Any) -> polars.DataFrame:
+        """Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
+    def to_pyarrow(self, **options: Any) -> pyarrow.Table:
+        """Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
     def scan(
         self,
         start: _Position = "earliest",
@@ -2576,6 +2690,7 @@ class Topic:
         *,
         partitions: Sequence[int] | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
+        headers: bool = True,
         key: _Decoding | Literal["schema"] = "binary",
         value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
         schema: _Schema | None = None,
@@ -2584,6 +2699,7 @@ class Topic:
         batch_rows: int | None = None,
         limit: int | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        read_to_end: bool = False,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -2594,16 +2710,18 @@ class Topic:
         Parameters
         ----------
         start : int, list, dict, datetime, timedelta, str or Committed, default "earliest"
-            An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (the first record at or
-            after that time; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
+            An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (no record with an older
+            timestamp is read; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
             "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
         end : like `start`, default "latest"
-            The record at this position is not included.
+            The record at this position is not included; for a time, no record with this timestamp or a later one.
         partitions : list of int, optional
             By default all.
         columns : list of str or dict of str to str, optional
             The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
-            default all.
+            default all. If a field is not among the inferred ones, all records are searched for it.
+        headers : bool, default True
+            `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key : str, default "binary"
             The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
             "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
@@ -2631,6 +2749,10 @@ class Topic:
             The largest number of rows in total.
         isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
             "read_uncommitted" includes the records of open and aborted transactions.
+        read_to_end : bool, default False
+            Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
+            records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
+            searches to the end.
 
         Raises
         ------
@@ -2676,9 +2798,11 @@ class Topic:
         Parameters
         ----------
         start : like `start` in `scan`, default "latest"
-            Fixed by this call: "latest" means records that are appended after it.
+            Fixed by this call: "latest" means records that are appended after it. A time means the first record at
+            or after it, and all that follow.
         partitions, columns, key, value, schema, binary, errors, isolation
-            As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records.
+            As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
+            in an empty topic, from the first batch.
         batch_rows : int, default 65536
             A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
         max_wait : float, default 1.0
@@ -2791,6 +2915,48 @@ class DataDirTopic:
     @property
     def notes(self) -> list[str]:
         """What was found damaged and is left out, in sentences; empty if there is no damage."""
+    def head(self, rows: int = 5, **options: Any) -> Preview:
+        """Return the first rows of `scan`, which show themselves as a table with the types of its columns.
+
+        Parameters
+        ----------
+        rows : int, default 5
+        **options
+            As in `scan`.
+        """
+    def tail(self, rows: int = 5, **options: Any) -> Preview:
+        """Return the newest rows of `scan`, as `Scan.tail` does.
+
+        Parameters
+        ----------
+        rows : int, default 5
+        **options
+            As in `scan`.
+        """
+    def to_pandas(self, **options: Any) -> pandas.DataFrame:
+        """Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
+    def to_polars(self, **options: Any) -> polars.DataFrame:
+        """Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
+    def to_pyarrow(self, **options: Any) -> pyarrow.Table:
+        """Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
+
+        Parameters
+        ----------
+        **options
+            As in `scan`.
+        """
     def scan(
         self,
         start: _Position = "earliest",
@@ -2798,6 +2964,7 @@ class DataDirTopic:
         *,
         partitions: Sequence[int] | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
+        headers: bool = True,
         key: _Decoding | Literal["schema"] = "binary",
         value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
         schema: _Schema | None = None,
@@ -2806,6 +2973,7 @@ class DataDirTopic:
         batch_rows: int | None = None,
         limit: int | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        read_to_end: bool = False,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -2816,16 +2984,18 @@ class DataDirTopic:
         Parameters
         ----------
         start : int, list, dict, datetime, timedelta, str or Committed, default "earliest"
-            An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (the first record at or
-            after that time; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
+            An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (no record with an older
+            timestamp is read; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
             "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
         end : like `start`, default "latest"
-            The record at this position is not included.
+            The record at this position is not included; for a time, no record with this timestamp or a later one.
         partitions : list of int, optional
             By default all.
         columns : list of str or dict of str to str, optional
             The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
-            default all.
+            default all. If a field is not among the inferred ones, all records are searched for it.
+        headers : bool, default True
+            `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
         key : str, default "binary"
             The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
             "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
@@ -2853,6 +3023,10 @@ class DataDirTopic:
             The largest number of rows in total.
         isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
             "read_uncommitted" includes the records of open and aborted transactions.
+        read_to_end : bool, default False
+            Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
+            records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
+            searches to the end.
 
         Raises
         ------
@@ -3815,12 +3989,27 @@ class NativeScan:
         """Return the number of records, without decoding them."""
     def select(self, names: Sequence[str]) -> NativeScan:
         """Return the same scan with only these of its columns, in this order."""
+    def without(self, names: Sequence[str]) -> NativeScan:
+        """Return the same scan without these of its columns. Fields that only later records have still become columns."""
+    def records(self) -> NativeScan:
+        """Return the same rows with only their partition, offset and timestamp."""
+    def commit(self, offsets: dict[int, int]) -> None:
+        """Commit these offsets, by partition, for that group."""
+    @property
+    def most(self) -> int | None:
+        """The largest number of rows, if there is a limit."""
+    @property
+    def ends_at_time(self) -> bool:
+        """Whether its end is a time."""
+    @property
+    def group_id(self) -> str | None:
+        """The group at whose committed offsets the scan starts."""
     def limit(self, rows: int) -> NativeScan:
         """Return the same scan with at most this many rows."""
     def within(self, ranges: Sequence[tuple[int, int, int]]) -> NativeScan:
         """Return the same scan with only these offsets: partition, first offset, and the offset after the last."""
-    def since(self, timestamp: int) -> NativeScan:
-        """Return the same scan from the first record at or after this timestamp (milliseconds since 1970)."""
+    def since(self, timestamp: _Moment) -> NativeScan:
+        """Return the same scan without the records before this time."""
     def splits(self, count: int) -> list[NativeScan]:
         """Split the scan into up to `count` scans with about the same number of offsets each."""
     def state(self) -> dict[str, Any]:
@@ -3862,6 +4051,9 @@ class NativeStream:
     @property
     def closed(self) -> tuple[bool, bool]:
         """Whether the reader closed it, and whether it is closed at all."""
+    @property
+    def positions(self) -> dict[int, int]:
+        """The offset after the returned rows of each partition."""
     def schema(self) -> object:
         """Return an Arrow schema in a capsule."""
     def assignment(self) -> list[TopicPartition] | None:

@@ -17,25 +17,31 @@ from __future__ import annotations
 
 import warnings
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from strandline import _reading
+from strandline import _advice, _ends, _preview, _reading
 from strandline._optional import needs
 from strandline._progress import Progress
+from strandline.errors import KafkaError
 
 if TYPE_CHECKING:
+    import datetime
     import os
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     import duckdb
     import pandas
     import polars
     import pyarrow
     import pyarrow.dataset
+    from typing_extensions import Self
 
     from strandline._strandline import NativeScan
 
-__all__ = ["Committed", "Progress", "Scan", "committed"]
+__all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
+
+# The largest number of rows that a preview shows.
+_SHOWN = 1000
 
 
 @dataclass(frozen=True)
@@ -48,7 +54,8 @@ class Committed:
 def committed(group_id: str) -> Committed:
     """Use the committed offsets of a group in `Topic.scan`, as the start of the records that the group has not read.
 
-    For a partition without a committed offset, the start is its first record, and the end is after its last.
+    For a partition without a committed offset, the start is its first record, and the end is after its last. A scan
+    with this start can commit its end: see `Scan.commit`.
 
     Parameters
     ----------
@@ -93,6 +100,22 @@ class Scan:
     def ranges(self) -> dict[int, tuple[int, int]]:
         """The offsets to read in each partition: the first, and the one after the last."""
         return {partition: (start, end) for partition, start, end in self._native.ranges}
+
+    @property
+    def positions(self) -> dict[int, int]:
+        """The offset after its rows in each partition: the `start` of the next scan, also after a trip through JSON.
+
+        Raises
+        ------
+        ValueError
+            If the scan has a limit or ends at a time, because it then leaves out records before these offsets.
+        """
+        if self._native.most is not None or self._native.ends_at_time:
+            raise ValueError(
+                f"this scan of {self.topic} has a limit or ends at a time, so a scan that starts at its end would skip "
+                "records: end it at offsets, or at 'latest'"
+            )
+        return {partition: end for partition, _, end in self._native.ranges}
 
     @property
     def schema(self) -> pyarrow.Schema:
@@ -236,7 +259,10 @@ class Scan:
         return ScanDataset(self._native)
 
     def count(self) -> int:
-        """Count the records from the headers of their batches, without decompressing or decoding them."""
+        """Count the records from the headers of their batches, without decoding them.
+
+        Batches are not decompressed, unless the scan starts or ends at a time.
+        """
         return self._native.count()
 
     def write_parquet(self, where: str | os.PathLike[str], *, progress: Progress = False, **options: Any) -> int:
@@ -258,7 +284,7 @@ class Scan:
 
         return write(self._native, where, progress, options)
 
-    def select(self, columns: Sequence[str]) -> Scan:
+    def select(self, columns: str | Sequence[str]) -> Scan:
         """Return the same scan with only these of its columns, in this order.
 
         Parameters
@@ -271,7 +297,106 @@ class Scan:
         ValueError
             If the scan has no such column.
         """
-        return Scan(self._native.select(list(columns)))
+        return Scan(self._native.select(_names(columns)))
+
+    def drop(self, columns: str | Sequence[str]) -> Scan:
+        """Return the same scan without these of its columns.
+
+        Parameters
+        ----------
+        columns : str or list of str
+            Names from `columns`. For an inferred field of the values, all records are read first to fix the others.
+
+        Raises
+        ------
+        ValueError
+            If the scan has no such column.
+        """
+        return Scan(self._native.without(_names(columns)))
+
+    def head(self, rows: SupportsIndex = 5) -> Preview:
+        """Return a scan of the first rows, which shows them as a table with the types of its columns.
+
+        Parameters
+        ----------
+        rows : int, default 5
+            The largest number of rows.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for delay in range(9):
+        ...             _ = producer.send("flights", {"delay": delay})
+        ...     cluster.topic("flights").scan(value="json", columns=["offset", "delay"]).head(2)
+        offset  delay
+        int64   int64
+        0       0
+        1       1
+        """
+        return Preview(self._native.limit(_ends.counted(rows)))
+
+    def tail(self, rows: SupportsIndex = 5) -> Preview:
+        """Return a scan of the last rows, which shows them as `head` does.
+
+        Among the last rows of several partitions, it has those with the newest timestamps.
+
+        Parameters
+        ----------
+        rows : int, default 5
+            The largest number of rows.
+        """
+        return Preview(_ends.last(self._native, _ends.counted(rows)))
+
+    def commit(self) -> None:
+        """Commit `positions` for the group of `start=committed(group_id)`, so that its next scan has only new records.
+
+        A ``with`` block on such a scan calls this at its end, unless the block raises an exception.
+
+        Raises
+        ------
+        ValueError
+            If the scan has another start, has a limit or ends at a time.
+        KafkaError
+            If the group has active members.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     for run in range(2):
+        ...         _ = producer.send("orders", str(run)).result()
+        ...         with cluster.topic("orders").scan(sl.committed("nightly")) as new:
+        ...             print(new.to_pyarrow()["value"].to_pylist())
+        [b'0']
+        [b'1']
+        """
+        self._native.commit(self._to_commit())
+
+    def _to_commit(self) -> dict[int, int]:
+        if self._native.group_id is None:
+            raise ValueError(
+                f"this scan of {self.topic} has no group to commit for: create it with start=committed(group_id), and "
+                "commit that scan rather than a part of it"
+            )
+        return self.positions
+
+    def __enter__(self) -> Self:
+        """Return the scan itself, if it can `commit`."""
+        self._to_commit()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_details: object) -> None:
+        """Commit, unless the block has raised an exception."""
+        if kind is None:
+            self.commit()
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            """Say what to write instead of a method of a frame."""
+            raise AttributeError(_advice.missing("Scan", name))
 
     def limit(self, rows: int) -> Scan:
         """Return the same scan with at most this many rows.
@@ -281,25 +406,26 @@ class Scan:
         rows : int
             The largest number of rows.
         """
-        return Scan(self._native.limit(rows))
+        return Scan(self._native.limit(_ends.counted(rows)))
 
-    def within(self, ranges: dict[int, tuple[int, int]]) -> Scan:
+    def within(self, ranges: Mapping[int, Sequence[int]] | Mapping[str, Sequence[int]]) -> Scan:
         """Return the same scan with only these offsets.
 
         Parameters
         ----------
         ranges : dict of int to (int, int)
-            For each partition the first offset, and the one after the last.
+            For each partition the first offset, and the one after the last; also `ranges` after a trip through JSON.
         """
-        return Scan(self._native.within([(partition, start, end) for partition, (start, end) in ranges.items()]))
+        offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
+        return Scan(self._native.within(offsets))
 
-    def since(self, timestamp: int) -> Scan:
-        """Return the same scan from the first record at or after a timestamp, in each partition.
+    def since(self, timestamp: int | datetime.date | str) -> Scan:
+        """Return the same scan without the records before a time.
 
         Parameters
         ----------
-        timestamp : int
-            Milliseconds since 1970.
+        timestamp : int, datetime, date or str
+            As in `Producer.send`: an integer is milliseconds since 1970.
         """
         return Scan(self._native.since(timestamp))
 
@@ -355,6 +481,32 @@ class Scan:
         plural = "" if len(ranges) == 1 else "s"
         columns = ", ".join(self.columns)
         return f"<Scan of '{self.topic}': {offsets:,} offsets in {len(ranges)} partition{plural}; {columns}>"
+
+
+class Preview(Scan):
+    """A scan of a few rows, from `head` or `tail`: its repr is a table of them, which needs pyarrow."""
+
+    __slots__ = ()
+
+    def __len__(self) -> int:
+        """Count the rows."""
+        return self.count()
+
+    def _repr_html_(self) -> str:
+        from strandline import _html
+
+        return _html.records(self._native, _SHOWN)
+
+    def __repr__(self) -> str:
+        """Show the rows below the names and the types of their columns."""
+        try:
+            return _preview.cells(self._native, _SHOWN).text()
+        except (KafkaError, ImportError, ValueError) as error:
+            return f"{super().__repr__()}: {error}"
+
+
+def _names(columns: str | Sequence[str]) -> list[str]:
+    return [columns] if isinstance(columns, str) else list(columns)
 
 
 def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:

@@ -67,9 +67,17 @@ class Stream:
 
     @property
     def schema(self) -> pyarrow.Schema:
-        """The schema of its batches."""
+        """The schema of its batches; for JSON values of a topic that was empty, it has their fields after a batch."""
         schema: pyarrow.Schema = self._pyarrow.schema(self)
         return schema
+
+    @property
+    def positions(self) -> dict[int, int]:
+        """The offset after the returned rows of each partition: a `start` for later, also after a trip through JSON.
+
+        A member of a group has only the partitions of which it has returned rows.
+        """
+        return self._native.positions
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema in a capsule."""

@@ -14,11 +14,11 @@ from strandline.types import TimeSpan
 
 
 def shown(thing: object) -> tuple[str, list[list[str]], str]:
-    """Check that HTML is well-formed, and return its sentence, the rows of its table, and the text below."""
+    """Check that HTML is well-formed, and return its sentence, the rows of its first table, and the text below."""
     html: str = thing._repr_html_()  # type: ignore[attr-defined]
     root = ElementTree.fromstring(f"<html>{html}</html>")
     sentences = [element.text or "" for element in root.findall("div")]
-    rows = [[cell.text or "" for cell in row] for row in root.iter("tr")]
+    rows = [[cell.text or "" for cell in row] for row in root.findall("table[1]/tr")]
     return sentences[0], rows, " ".join(sentences[1:])
 
 

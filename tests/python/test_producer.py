@@ -104,8 +104,9 @@ def test_a_time_is_the_same_moment_in_every_type(cluster: sl.Cluster, topic: sl.
             assert found.offset == 0
             consumer.seek_to_timestamp(moment)
             assert consumer.position(partition) == 0
-    assert topic.scan(end=TEN).count() == 0
-    assert topic.scan(start=TEN).count() == len(MOMENTS) + 2
+    # The record of midnight is between the others.
+    assert topic.scan(end=TEN).count() == 1
+    assert topic.scan(start=TEN).count() == len(MOMENTS) + 1
 
 
 def test_a_key_always_goes_to_its_partition(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:

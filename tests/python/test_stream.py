@@ -119,8 +119,6 @@ def test_it_starts_at_the_given_position_and_reads_the_given_partitions(
 
 
 def test_json_fields_are_inferred_from_existing_records(topic: sl.Topic, producer: sl.Producer) -> None:
-    with pytest.raises(ValueError, match="no record is a JSON object with fields"):
-        topic.stream(value="json")
     send(producer, topic, '{"carrier": "UA", "delay": 2.5}')
     with topic.stream(value="json", columns=["offset", "value"], max_wait=0) as stream:
         send(producer, topic, '{"carrier": "AA", "delay": 1}')

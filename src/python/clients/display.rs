@@ -8,7 +8,7 @@ use crate::clients::admin::Admin;
 
 #[pymethods]
 impl Topic {
-    /// Returns the HTML for notebooks: the partitions, and the records over time.
+    /// Returns the HTML for notebooks: the partitions, the records over time, and the first rows.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         let source = slf.get().parts()?.0;
         slf.py().import("strandline._html")?.call_method1("topic", (slf, Admin::new(source)))

@@ -301,6 +301,41 @@ impl Message {
         self.bytes(py, self.place().value)
     }
 
+    /// Return the value as Python objects, read as JSON; `None` if there is no value.
+    ///
+    /// Parameters
+    /// ----------
+    /// part : {"value", "key"}, default "value"
+    ///
+    /// Raises
+    /// ------
+    /// ValueError
+    ///     If it is not JSON.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Message
+    /// >>> Message("flights", 0, 0, value='{"delay": 11}').json()
+    /// {'delay': 11}
+    #[pyo3(signature = (part="value"))]
+    fn json<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
+        let data = match part {
+            "value" => self.value(py),
+            "key" => self.key(py),
+            other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
+        };
+        let Some(data) = data else { return Ok(py.None().into_bound(py)) };
+        py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
+            let (topic, partition, offset) = self.parts();
+            let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
+            PyValueError::new_err(format!(
+                "the {part} at offset {offset} of {topic}-{partition} is not JSON: it is {} ({}){advice}",
+                shown(Some(data.as_bytes())),
+                cause.value(py)
+            ))
+        })
+    }
+
     /// Return the value as Python objects, by its schema: a dict for a record of Avro, Protobuf or JSON Schema.
     ///
     /// Parameters

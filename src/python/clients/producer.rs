@@ -18,6 +18,7 @@ use strandline::record::Header;
 use crate::clients::async_delivery::AsyncDelivery;
 use crate::clients::delivery::Delivery;
 use crate::clients::producer_state::{GRACE, Inner};
+use crate::clients::retention::Retention;
 use crate::clients::send_table;
 use crate::clients::transaction::{AsyncTransaction, Transaction};
 use crate::runtime;
@@ -28,8 +29,8 @@ use crate::runtime::coroutine::Coroutine;
 use crate::runtime::{Home, convert, errors};
 use crate::source::Source;
 use crate::source::settings::Config;
+use crate::tables::table_spec::TableSpec;
 
-/// Extra time for closing after the delivery timeout, because the last response may arrive just then.
 /// Sends records to a cluster; any number of threads may share one.
 ///
 /// Created by `Cluster.producer` and `Client.producer`, or with a cluster's address: `Producer("host:9092")`. Records
@@ -97,7 +98,8 @@ impl Shared {
         let values = source.values(py, Scope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::new(false));
-        let inner = Arc::new(Inner { line: RecordQueue::new(sender), closed, closing, source: source.clone() });
+        let (line, retention) = (RecordQueue::new(sender), Retention::default());
+        let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;
         Ok(Shared { inner: Home::new("producer", inner) })
     }
@@ -249,15 +251,16 @@ faces! {
         /// Parameters
         /// ----------
         /// topic : str
-        /// value : bytes or str, optional
-        ///     Bytes, anything with a buffer, or `str` (sent as UTF-8). `None` is a tombstone.
-        /// key : bytes or str, optional
+        /// value : bytes, str or dict, optional
+        ///     Bytes, anything with a buffer, `str` (sent as UTF-8), or a dict (sent as JSON). `None` is a tombstone.
+        /// key : bytes, str or dict, optional
         ///     Like `value`.
         /// partition : int, optional
         ///     By default the key selects the partition, or the producer if there is no key.
         /// timestamp : int, datetime, date or str, optional
         ///     The time of the event: milliseconds since 1970 (also as text), a `datetime` or `date`, pandas' or
-        ///     numpy's, or ISO 8601. A time without a zone is in UTC. By default the current time.
+        ///     numpy's, or ISO 8601. A time without a zone is in UTC. By default the current time. The first time that
+        ///     is older than the retention of the topic causes a warning.
         /// headers : dict or list of pairs, optional
         ///     Names (`str`) and values (bytes, `str` or `None`).
         ///
@@ -296,14 +299,16 @@ faces! {
             timestamp: Option<&Bound<'_, PyAny>>,
             headers: Option<&Bound<'_, PyAny>>,
         ) -> PyResult<Delivery> {
-            let sender = self.0.inner()?.sender();
-            with_record(topic, value, key, partition, timestamp, headers, |record| match sender.try_send(record) {
-                Ok(sent) => Ok(Delivery::new(sent)),
-                Err(NotSent::Failed(error)) => Err(errors::client(error)),
-                Err(NotSent::WouldBlock) => {
-                    let sent = runtime::wait(py, sender.send_async(record))?;
-                    sent.map(Delivery::new).map_err(errors::client)
-                }
+            let inner = self.0.inner()?;
+            with_record(topic, value, key, partition, timestamp, headers, |record| {
+                let sent = match inner.sender().try_send(record) {
+                    Ok(sent) => Ok(sent),
+                    Err(NotSent::Failed(error)) => Err(error),
+                    Err(NotSent::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
+                };
+                let delivery = Delivery::new(sent.map_err(errors::client)?);
+                inner.warn_if_old(py, topic, record.timestamp)?;
+                Ok(delivery)
             })
         }
 
@@ -318,9 +323,15 @@ faces! {
         /// data : table
         ///     Any object with Arrow's PyCapsule interface (`__arrow_c_stream__` or `__arrow_c_array__`): tables,
         ///     batches and readers of pyarrow, frames of polars and pandas, relations of DuckDB, a scan of a topic.
+        ///     Or a list of dicts, which needs pyarrow; a field that a dict lacks is null.
         /// key : str or list of str, optional
         ///     A column: bytes and text are sent unchanged, numbers big-endian, as in Kafka's serializers and
         ///     `scan(key="int64")`. A list of columns becomes a JSON object. By default the key is null.
+        ///     Unlike in `strandline load`, a number is not sent as text, and the column is not in the value.
+        /// key_format : {"binary", "text"}, default "binary"
+        ///     "text" sends the column `key` as text, such as `b"42"`.
+        /// keep_key : bool, default False
+        ///     Whether the default value also has the columns of the key.
         /// value : str or list of str, optional
         ///     Like `key`. By default a JSON object of all columns without another use.
         /// partition : int or str, optional
@@ -368,7 +379,8 @@ faces! {
         /// >>> copied.rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, value=None, value_format="json", partition=None, timestamp=None, headers=None
+            topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
+            partition=None, timestamp=None, headers=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -377,6 +389,8 @@ faces! {
             topic: &str,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
+            key_format: &str,
+            keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
             value_format: &str,
             partition: Option<&Bound<'py, PyAny>>,
@@ -384,9 +398,10 @@ faces! {
             headers: Option<String>,
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
+            let options = TableSpec::new(options, key_format, keep_key, value_format)?;
             let inner = self.0.inner()?;
             let with_schema = send_table::schema(&inner.source, value_format)?;
-            send_table::send(py, inner.sender(), topic, data, &options, with_schema)
+            send_table::send(py, inner, topic, data, &options, with_schema)
         }
 
         /// Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
@@ -484,16 +499,17 @@ faces! {
             timestamp: Option<&Bound<'_, PyAny>>,
             headers: Option<&Bound<'_, PyAny>>,
         ) -> PyResult<Py<AsyncDelivery>> {
-            let line = &self.0.inner()?.line;
+            let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             with_record(topic, value, key, partition, timestamp, headers, |record| {
+                inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
                 let taken = || {
                     let made = untracked(py, AsyncDelivery::new(event_loop.clone_ref(py), None));
                     held = made.as_ref().ok().map(|made| made.clone_ref(py));
                     made.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::taken)
                 };
-                match line.send(record, taken).map_err(errors::client)? {
+                match inner.line.send(record, taken).map_err(errors::client)? {
                     Some(sent) => untracked(py, AsyncDelivery::new(event_loop, Some(sent))),
                     None => held.ok_or_else(|| errors::closed("producer")),
                 }
@@ -506,7 +522,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, value, value_format, partition, timestamp, headers
+        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers
         ///     As in `Producer.send_table`, with the same result and errors.
         ///
         /// Examples
@@ -520,7 +536,8 @@ faces! {
         /// >>> asyncio.run(main()).rows
         /// 2
         #[pyo3(signature = (
-            topic, data, *, key=None, value=None, value_format="json", partition=None, timestamp=None, headers=None
+            topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
+            partition=None, timestamp=None, headers=None
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -528,6 +545,8 @@ faces! {
             topic: String,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
+            key_format: &str,
+            keep_key: bool,
             value: Option<&Bound<'py, PyAny>>,
             value_format: &str,
             partition: Option<&Bound<'py, PyAny>>,
@@ -535,6 +554,7 @@ faces! {
             headers: Option<String>,
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
+            let options = TableSpec::new(options, key_format, keep_key, value_format)?;
             let inner = slf.get().0.inner()?.clone();
             let with_schema = send_table::schema(&inner.source, value_format)?;
             let sending = send_table::send_later(inner, topic, data, &options, with_schema)?;
@@ -591,8 +611,8 @@ fn with_record<T>(
     headers: Option<&Bound<'_, PyAny>>,
     send: impl FnOnce(&Record<'_>) -> PyResult<T>,
 ) -> PyResult<T> {
-    let value = value.map(|value| convert::bytes(value, "value")).transpose()?;
-    let key = key.map(|key| convert::bytes(key, "key")).transpose()?;
+    let value = value.map(|value| convert::payload(value, "value")).transpose()?;
+    let key = key.map(|key| convert::payload(key, "key")).transpose()?;
     let timestamp = timestamp.map(convert::timestamp).transpose()?;
     let record = Record { topic, partition, timestamp, key: key.as_deref(), value: value.as_deref(), headers: &[] };
     let Some(headers) = headers else { return send(&record) };

@@ -7,11 +7,15 @@ use std::time::Duration;
 use pyo3::prelude::*;
 
 use strandline::client::producer::{Producer as Sender, RecordQueue};
+use strandline::common::ids::Timestamp;
 
+use crate::clients::retention::Retention;
+use crate::runtime;
 use crate::runtime::log::Level;
 use crate::runtime::{Close, Closing, log};
-use crate::source::Source;
+use crate::source::{self, Source};
 
+/// Extra time for closing after the delivery timeout, because the last response may arrive just then.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// A producer, and the cluster that it may be the last user of.
@@ -22,6 +26,7 @@ pub(crate) struct Inner {
     /// Held during closing; true once the producer is closed.
     pub(crate) closing: tokio::sync::Mutex<bool>,
     pub(crate) source: Arc<Source>,
+    pub(crate) retention: Retention,
 }
 
 impl Inner {
@@ -29,6 +34,28 @@ impl Inner {
     #[inline]
     pub(crate) fn sender(&self) -> &Sender {
         self.line.producer()
+    }
+
+    /// Warns if retention deletes a record with this timestamp at once.
+    pub(crate) fn warn_if_old(&self, py: Python<'_>, topic: &str, timestamp: Option<Timestamp>) -> PyResult<()> {
+        let Some(age) = self.retention.claim(&self.source, topic, timestamp) else { return Ok(()) };
+        let warning = runtime::wait(py, self.retention.check(&self.source, topic, age))?;
+        source::warn(py, warning.as_slice())
+    }
+
+    /// Logs the same warning from the background, for an event loop.
+    pub(crate) fn log_if_old(self: &Arc<Self>, topic: &str, timestamp: Option<Timestamp>) -> PyResult<()> {
+        let Some(age) = self.retention.claim(&self.source, topic, timestamp) else { return Ok(()) };
+        let (inner, topic) = (self.clone(), topic.to_owned());
+        runtime::handle()?.spawn(async move {
+            // The record may be about to create its topic.
+            if inner.sender().partitions(&topic, inner.sender().config().max_block).await.is_ok()
+                && let Some(warning) = inner.retention.check(&inner.source, &topic, age).await
+            {
+                log::soon(Level::Warning, warning);
+            }
+        });
+        Ok(())
     }
 
     /// Sends all accepted records, and waits until each is written or has failed.

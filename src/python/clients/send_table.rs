@@ -7,22 +7,23 @@ use arrow_array::RecordBatchReader;
 use arrow_schema::ArrowError;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyDict, PyInt, PyList, PyString};
+use pyo3::types::{PyDict, PyList, PyString};
 
 use strandline::arrow::plan::{Made, Placed};
 use strandline::arrow::{SendError, TableOptions, TablePlan, TableSender};
+use strandline::client::producer::Bulk;
 use strandline::client::producer::bulk::BulkReport;
-use strandline::client::producer::{Bulk, Producer};
 use strandline::registry::SchemaType;
 use strandline::registry::client::RegistryClient;
 
 use crate::clients::producer_state::Inner;
 use crate::runtime::call::Call;
 use crate::runtime::types::tuple;
-use crate::runtime::{errors, signals};
+use crate::runtime::{convert, errors, signals};
 use crate::source::Source;
 use crate::tables::arrow_input;
-use crate::tables::arrow_input::{Batches, Interrupted};
+use crate::tables::arrow_input::Interrupted;
+use crate::tables::table_spec::{Batches, TableSpec};
 use crate::{runtime, source};
 
 /// Converts Python's arguments, which say what each column is used for.
@@ -36,7 +37,7 @@ pub(crate) fn options(
     let partition = match partition {
         None => Placed::ByKey,
         Some(name) if name.is_instance_of::<PyString>() => Placed::Column(name.extract()?),
-        Some(number) if number.is_instance_of::<PyInt>() && !number.is_instance_of::<PyBool>() => {
+        Some(number) if convert::is_integer(number)? => {
             let wrong = |_: PyErr| {
                 PyValueError::new_err(format!(
                     "partition is {number}: it must be from 0 to \
@@ -94,23 +95,24 @@ pub(crate) fn schema(cluster: &Source, value_format: &str) -> PyResult<WithSchem
 const STEP: Duration = Duration::from_millis(100);
 
 /// Returns the batches of a table, and the plan for its columns.
-fn read(data: &Bound<'_, PyAny>, options: &TableOptions) -> PyResult<(Batches, TablePlan)> {
-    let batches = arrow_input::import(data, options)?;
-    let plan = TablePlan::new(&batches.schema(), options).map_err(error)?;
+fn read(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<(Batches, TablePlan)> {
+    let (batches, options) = spec.apply(arrow_input::import(data, spec)?)?;
+    let plan = TablePlan::new(&batches.schema(), &options).map_err(error)?;
     Ok((batches, plan))
 }
 
 /// Sends a table. Ctrl-C ends it, and the rows that were accepted by then are sent.
 pub(crate) fn send<'py>(
     py: Python<'py>,
-    producer: &Producer,
+    inner: &Inner,
     topic: &str,
     data: &Bound<'py, PyAny>,
-    options: &TableOptions,
+    spec: &TableSpec,
     with_schema: WithSchema,
 ) -> PyResult<Bound<'py, PyAny>> {
+    let producer = inner.sender();
     signals::watched(py, |raised| {
-        let (batches, mut plan) = read(data, options)?;
+        let (batches, mut plan) = read(data, spec)?;
         if let Some((kind, registry)) = with_schema {
             plan = runtime::wait(py, plan.with_schema(kind, &batches.schema(), &registry, topic))?.map_err(error)?;
         }
@@ -125,6 +127,7 @@ pub(crate) fn send<'py>(
             Err(error) => Some(Err(error)),
         })?
         .map_err(error)?;
+        inner.warn_if_old(py, &topic.name, sender.oldest())?;
         report(py, sender.into_report())
     })
 }
@@ -135,10 +138,10 @@ pub(crate) fn send_later(
     inner: Arc<Inner>,
     topic: String,
     data: &Bound<'_, PyAny>,
-    options: &TableOptions,
+    spec: &TableSpec,
     with_schema: WithSchema,
 ) -> PyResult<Call> {
-    let (batches, mut plan) = read(data, options)?;
+    let (batches, mut plan) = read(data, spec)?;
     let schema = batches.schema();
     let waits = Arc::new(());
     let sending = async move {
@@ -147,22 +150,32 @@ pub(crate) fn send_later(
             plan = plan.with_schema(kind, &schema, &registry, &topic).await?;
         }
         let topic = producer.partitions(&topic, producer.config().max_block).await?;
-        let (waited, inner) = (Arc::downgrade(&waits), inner.clone());
+        let (waited, shared, name) = (Arc::downgrade(&waits), inner.clone(), topic.name.clone());
         let thread = tokio::task::spawn_blocking(move || {
-            let bulk = Bulk::new(inner.sender(), &topic.name)?;
+            let bulk = Bulk::new(shared.sender(), &name)?;
             let mut sender = TableSender::new(plan, batches, bulk)?;
             while !sender.advance(STEP)? {
                 if waited.strong_count() == 0 || runtime::running().is_none() {
                     break;
                 }
             }
-            Ok::<_, SendError>(sender.into_report())
+            Ok::<_, SendError>((sender.oldest(), sender.into_report()))
         });
         let done = thread.await;
         drop(waits);
-        done.unwrap_or_else(|_| Err(SendError::Invalid("the thread that sent the table failed".to_owned())))
+        let (oldest, sent) =
+            done.map_err(|_| SendError::Invalid("the thread that sent the table failed".to_owned()))??;
+        let warning = match inner.retention.claim(&inner.source, &topic.name, oldest) {
+            Some(age) => inner.retention.check(&inner.source, &topic.name, age).await,
+            None => None,
+        };
+        Ok::<_, SendError>((sent, warning))
     };
-    Ok(Call::raw(sending, |py, done| Ok(report(py, done.map_err(error)?)?.unbind())))
+    Ok(Call::raw(sending, |py, done| {
+        let (sent, warning) = done.map_err(error)?;
+        source::warn(py, warning.as_slice())?;
+        Ok(report(py, sent)?.unbind())
+    }))
 }
 
 fn report(py: Python<'_>, report: BulkReport) -> PyResult<Bound<'_, PyAny>> {

@@ -273,9 +273,11 @@ impl Topic {
     /// Parameters
     /// ----------
     /// start : like `start` in `scan`, default "latest"
-    ///     Fixed by this call: "latest" means records that are appended after it.
+    ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
+    ///     or after it, and all that follow.
     /// partitions, columns, key, value, schema, binary, errors, isolation
-    ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records.
+    ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
+    ///     in an empty topic, from the first batch.
     /// batch_rows : int, default 65536
     ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
     /// max_wait : float, default 1.0
@@ -350,6 +352,8 @@ impl Topic {
             batch_rows,
             limit,
             isolation,
+            headers: true,
+            read_to_end: false,
             follows,
         };
         stream::make(py, source, name, given, &Following { max_wait, group_id, commit })

@@ -100,6 +100,7 @@ impl Clock {
 
 /// Parses a duration from Python: the argument `name`.
 pub(crate) fn length(name: &str, given: &Bound<'_, PyAny>) -> PyResult<Duration> {
+    let given = &convert::plain(given)?;
     let refused = || {
         let shown = given.repr().map_or_else(|_| "?".to_owned(), |shown| shown.to_string());
         format!(

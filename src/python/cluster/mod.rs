@@ -5,6 +5,7 @@ pub(crate) mod broker;
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod fork;
+pub(crate) mod heal;
 pub(crate) mod process;
 pub(crate) mod request_fault;
 pub(crate) mod restore;
@@ -576,7 +577,14 @@ impl Cluster {
     fn __repr__(&self) -> PyResult<String> {
         let (brokers, source) = self.inner.get()?;
         let state = if brokers.is_closed() { ", closed" } else { "" };
-        Ok(format!("<Cluster at {}, data in {}{state}>", source.bootstrap(), brokers.data_dir.display()))
+        let services = [
+            ("schema registry", brokers.local.schema_registries()),
+            ("Iceberg catalog", brokers.local.iceberg_catalogs()),
+        ];
+        let served = services.iter().filter(|(_, urls)| !urls.is_empty());
+        let served: Vec<String> = served.map(|(name, urls)| format!(", {name} at {}", urls.join(","))).collect();
+        let (address, dir) = (source.bootstrap(), brokers.data_dir.display());
+        Ok(format!("<Cluster at {address}{}, data in {dir}{state}>", served.concat()))
     }
 
     /// Returns the HTML for notebooks: the cluster's topics.

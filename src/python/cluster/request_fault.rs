@@ -66,6 +66,7 @@ impl RequestFault {
         let by_client = client_id.as_ref().map(|client| format!(" by client '{client}'")).unwrap_or_default();
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
+        brokers.refusals.lock().push((id, fault));
         let shown = format!("broker {id} refuses {api}{of_topic}{by_client} with {}", code.name());
         Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })
     }

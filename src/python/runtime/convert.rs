@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDict, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType};
+use pyo3::types::{
+    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
+};
 use pyo3::{PyClass, PyClassInitializer};
 
 use strandline::client::admin::configs::Resource;
@@ -34,6 +36,37 @@ pub(crate) fn config_resource(
     }
 }
 
+/// Returns a scalar of numpy or Arrow as the value of Python that it shows, and any other object unchanged.
+pub(crate) fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    let kind = value.get_type();
+    let (module, name) = (kind.module()?, kind.name()?);
+    if module == "pyarrow.lib" && value.hasattr("as_py")? {
+        return value.call_method0("as_py");
+    }
+    // The item of a time in nanoseconds is an integer.
+    match (module == "numpy", name.to_str()?) {
+        (true, "timedelta64") => value.call_method1("astype", ("timedelta64[us]",))?.call_method0("item"),
+        (true, name) if name != "datetime64" && value.getattr("ndim")?.eq(0)? => value.call_method0("item"),
+        _ => Ok(value.clone()),
+    }
+}
+
+/// Returns whether a value is an integer of any library, and no boolean.
+pub(crate) fn is_integer(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let value = plain(value)?;
+    Ok(value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>())
+}
+
+/// Returns the bytes of a key or value to send: like [`bytes`], and a dict as JSON.
+#[inline]
+pub(crate) fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
+    if value.is_instance_of::<PyDict>() {
+        let json: String = value.py().import("strandline._frames")?.call_method1("written", (value,))?.extract()?;
+        return Ok(Cow::Owned(json.into_bytes()));
+    }
+    bytes(value, what)
+}
+
 /// Returns the bytes of a key or value: borrowed from `bytes` and `str` (as UTF-8), copied once from any other object
 /// with a buffer.
 #[inline]
@@ -58,6 +91,15 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
             "{what} is {kind}: it must be bytes (or another buffer), str (sent as UTF-8) or None"
         ))
     };
+    // A number of numpy has a buffer, with the bytes in the order of this machine.
+    let number = plain(value)?;
+    if number.is_instance_of::<PyInt>() || number.is_instance_of::<PyFloat>() {
+        return Err(PyTypeError::new_err(format!(
+            "{}. Write str({number}) for text, or struct.pack('>{}', {number}) for the bytes of Kafka's serializers",
+            refused().value(value.py()),
+            if number.is_instance_of::<PyInt>() { 'q' } else { 'd' }
+        )));
+    }
     let view = PyMemoryView::from(value).map_err(|_| refused())?;
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
 }
@@ -110,6 +152,7 @@ pub(crate) fn configs(
 /// Returns a config value as text: `True` is `true`, and lists are joined with commas. A duration (a `timedelta`, or text
 /// such as "7d") becomes a number in the unit with which the name ends. Other numbers and text are unchanged.
 pub(crate) fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    let value = &plain(value)?;
     if let Ok(truth) = value.cast::<PyBool>() {
         return Ok(truth.is_true().to_string());
     }
@@ -165,6 +208,7 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
         return value.extract();
     }
+    let value = &plain(value)?;
     let py = value.py();
     let module = py.import("datetime")?;
     let class = module.getattr("datetime")?;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use pyo3::call::PyCallArgs;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyInt, PyList};
+use pyo3::types::{PyDict, PyList};
 
 use strandline::client::offsets::CommittedOffset;
 use strandline::common::ids::{LeaderEpoch, Offset, TopicPartition};
@@ -76,7 +76,7 @@ impl<'py> FromPyObject<'_, 'py> for Commit {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Commit> {
-        if object.is_instance_of::<PyInt>() {
+        if object.hasattr("__index__")? {
             let offset: Offset = object.extract()?;
             return Ok(Commit(CommittedOffset::new(offset)));
         }

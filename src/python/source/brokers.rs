@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use tempfile::TempDir;
 
 use strandline::cluster::{Access, LocalCluster};
+use strandline::common::ids::NodeId;
 
 use crate::runtime;
 use crate::runtime::{Close, Closing};
@@ -30,6 +31,8 @@ pub(crate) struct Brokers {
     pub(crate) data_dir: PathBuf,
     pub(crate) access: Access,
     pub(crate) time: Time,
+    /// The faults that refuse requests, each with its broker.
+    pub(crate) refusals: Mutex<Vec<(NodeId, u64)>>,
     closed: AtomicBool,
 }
 
@@ -44,7 +47,8 @@ impl Brokers {
     ) -> PyResult<Arc<Brokers>> {
         let temporary = temporary.map(|dir| Temporary { dir, is_fork: false });
         let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
-        let brokers = Arc::new(Brokers { local, temporary, data_dir, access, time, closed });
+        let brokers =
+            Arc::new(Brokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
         runtime::close_at_exit(&brokers)?;
         Ok(brokers)
     }

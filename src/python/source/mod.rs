@@ -312,7 +312,7 @@ fn of_scope(scope: Scope, config: &[(String, String)]) -> impl Iterator<Item = (
 pub(crate) fn warn(py: Python<'_>, notices: &[String]) -> PyResult<()> {
     for notice in notices {
         let text = std::ffi::CString::new(notice.as_str()).unwrap_or_default();
-        PyErr::warn(py, &py.get_type::<PyUserWarning>(), &text, 2)?;
+        PyErr::warn(py, &py.get_type::<PyUserWarning>(), &text, 1)?;
     }
     Ok(())
 }

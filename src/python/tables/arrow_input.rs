@@ -16,32 +16,33 @@ use pyo3::exceptions::{PyStopIteration, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 
+use strandline::arrow::encoders;
 use strandline::arrow::plan::{Made, Placed};
-use strandline::arrow::{TableOptions, encoders};
 
 use crate::runtime::signals::Raised;
 use crate::tables::capsules::{ARRAY, SCHEMA, STREAM};
 use crate::tables::null_columns;
+use crate::tables::table_spec::{Batches, TableSpec};
 
-/// The batches of a table or stream.
-pub(crate) type Batches = Box<dyn RecordBatchReader + Send>;
-
-/// Returns the batches of a table, for records that `options` describes. Frames of pandas and polars are converted in
+/// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
 /// `python/strandline/_frames.py`, because their own export changes some columns.
 ///
 /// # Errors
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
-pub(crate) fn import(data: &Bound<'_, PyAny>, options: &TableOptions) -> PyResult<Batches> {
+pub(crate) fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
+    let options = &spec.options;
     let mut whole: Vec<&String> = options.headers.iter().collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
         Made::Column(name) => Some(name),
-        Made::Null | Made::Object(_) | Made::Rest => None,
+        Made::Null | Made::Object(_) | Made::Rest | Made::RestAndKey => None,
     }));
     if let Placed::Column(name) = &options.partition {
         whole.push(name);
     }
     let frames = data.py().import("strandline._frames")?;
-    let exported = frames.call_method1("exported", (data, whole, options.timestamp.as_deref()))?;
+    let (keys, values) = (names(&options.key), names(&options.value));
+    let exported =
+        frames.call_method1("exported", (data, whole, options.timestamp.as_deref(), keys, values, spec.is_json))?;
     let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
     let batches = read(&data)?;
     if json.is_empty() {
@@ -55,6 +56,15 @@ pub(crate) fn import(data: &Bound<'_, PyAny>, options: &TableOptions) -> PyResul
     // The plan of the records uses only the schema of the reader, not those of its batches.
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     Ok(Box::new(RecordBatchIterator::new(batches, schema)))
+}
+
+/// Returns the columns that are named for a key or a value.
+fn names(made: &Made) -> &[String] {
+    match made {
+        Made::Column(name) => std::slice::from_ref(name),
+        Made::Object(names) => names,
+        Made::Null | Made::Rest | Made::RestAndKey => &[],
+    }
 }
 
 /// Returns the batches of an object with Arrow's PyCapsule interface.
@@ -90,7 +100,7 @@ fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
     let kind = data.get_type().name()?;
     Err(PyTypeError::new_err(format!(
         "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as tables of pyarrow, frames \
-         of polars and pandas, relations of DuckDB and scans do"
+         of polars and pandas, relations of DuckDB and scans do, or be a list of dicts"
     )))
 }
 

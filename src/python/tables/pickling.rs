@@ -16,7 +16,8 @@ use pyo3::types::{PyBytes, PyDict, PyList};
 use strandline::arrow::schema::{Inferred, OnError};
 use strandline::arrow::source::SharedSource;
 use strandline::arrow::{
-    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape, ValueSchemas,
+    Column, Decoding, FetchSource, Form, LogSource, PartitionRange, Scan, ScanError, ScanParts, Shape, Times,
+    ValueSchemas,
 };
 use strandline::common::ids::{Offset, Uuid};
 use strandline::log::ReadOnlyDir;
@@ -35,7 +36,7 @@ const FORMAT: u32 = 1;
 
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
-    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed } = scan.parts();
+    let ScanParts { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times } = scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
     match place {
@@ -75,6 +76,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     dict.set_item("batch_rows", batch_rows)?;
     dict.set_item("limit", limit)?;
     dict.set_item("read_committed", read_committed)?;
+    dict.set_item("times", (times.start, times.end))?;
     Ok(dict)
 }
 
@@ -104,7 +106,10 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
     let topic_id: String = item(dict, "topic_id")?;
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
+    // Earlier versions stored no times.
+    let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
     let mut parts = ScanParts {
+        times: Times { start, end },
         topic: item(dict, "topic")?,
         topic_id,
         ranges: ranges.into_iter().map(|(partition, start, end)| PartitionRange { partition, start, end }).collect(),

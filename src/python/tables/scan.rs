@@ -12,24 +12,24 @@ use arrow_schema::Schema;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyCapsule, PyDict, PyInt, PyList, PyString};
+use pyo3::types::{PyCapsule, PyDict, PyString};
 
 use strandline::arrow::scan::{BATCH_ROWS, INFERRED_FROM, Position};
 use strandline::arrow::schema::{Inferred, OnError};
 use strandline::arrow::source::SharedSource;
-use strandline::arrow::{Binary, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
-use strandline::common::clock::SystemClock;
-use strandline::common::ids::{Offset, Timestamp};
+use strandline::arrow::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
+use strandline::client::offsets::CommittedOffset;
+use strandline::common::ids::{Offset, TopicPartition};
 use strandline::protocol::ErrorCode;
 
-use crate::runtime;
 use crate::runtime::{Home, convert, errors};
+use crate::source::Source;
 use crate::tables::batches::{NativeBatches, Warning};
 use crate::tables::capsules::{SCHEMA, STREAM};
 use crate::tables::origin::{Location, Origin, layout};
-use crate::tables::{pickling, store_logs};
+use crate::tables::{pickling, position, store_logs};
+use crate::{runtime, source};
 
-/// Arrow's names for the contents of capsules.
 /// The arguments of `Topic.scan`, unchecked.
 pub(crate) struct ScanArguments<'a, 'py> {
     pub(crate) start: Option<&'a Bound<'py, PyAny>>,
@@ -44,6 +44,8 @@ pub(crate) struct ScanArguments<'a, 'py> {
     pub(crate) batch_rows: Option<usize>,
     pub(crate) limit: Option<u64>,
     pub(crate) isolation: &'a str,
+    pub(crate) headers: bool,
+    pub(crate) read_to_end: bool,
     /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
     /// from the whole topic.
     pub(crate) follows: bool,
@@ -54,6 +56,8 @@ pub(crate) struct Fixed {
     pub(crate) scan: Scan,
     /// Whether the user left the layout of bytes to `auto`.
     pub(crate) auto: bool,
+    /// Whether the values are JSON, and no record has shown their fields yet.
+    pub(crate) lacks_fields: bool,
 }
 
 /// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
@@ -63,8 +67,12 @@ pub(crate) fn make<'py>(
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let Fixed { scan, auto } = fix(py, origin, topic, given)?;
-    let native = NativeScan { scan: Home::new("scan", scan), auto, place: origin.place() };
+    let group = match (origin, given.start.map(position::group).transpose()?.flatten()) {
+        (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
+        _ => None,
+    };
+    let Fixed { scan, auto, .. } = fix(py, origin, topic, given)?;
+    let native = NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new) };
     py.import("strandline.scan")?.getattr("Scan")?.call1((native,))
 }
 
@@ -90,9 +98,12 @@ pub(crate) fn fix<'py>(
         ..Shape::default()
     };
     let open_start = if given.follows { Position::Latest } else { Position::Earliest };
+    let read = (topic, given.partitions.as_deref());
+    let start = given.start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
+    let end = given.end.map_or(Ok(Position::Latest), |end| position::parse(origin, read, end, "end"))?;
     let options = ScanOptions {
-        start: given.start.map_or(Ok(open_start), |start| position(py, origin, topic, start, "start"))?,
-        end: given.end.map_or(Ok(Position::Latest), |end| position(py, origin, topic, end, "end"))?,
+        start: start.clone(),
+        end: end.clone(),
         partitions: given.partitions,
         shape: shape.clone(),
         batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
@@ -122,11 +133,11 @@ pub(crate) fn fix<'py>(
     };
     let of_keys = (given.key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
     let infer = given.value == "json" && schema.is_none();
-    let follows = given.follows;
+    let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
     let source = open(py, origin, topic)?;
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
-        let scan = Scan::new(source.clone(), options)?;
+        let scan = Scan::searching(source.clone(), options, read_to_end)?;
         let sample = || match follows {
             true => Scan::new(source.clone(), ScanOptions { partitions: partitions.clone(), ..ScanOptions::default() }),
             false => Ok(scan.clone()),
@@ -135,24 +146,59 @@ pub(crate) fn fix<'py>(
             Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
             None => None,
         };
-        let (json, inferred) = match &schemas {
-            Some(schemas) => (Some(sample()?.infer_schemas(schemas, Some(INFERRED_FROM))?), Inferred::Fields),
-            None if infer => (Some(sample()?.infer_json(INFERRED_FROM)?), Inferred::Fields),
-            None => (schema, Inferred::No),
+        let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
+            Some(schemas) => scan.infer_schemas(schemas, rows),
+            None => scan.infer_json(rows.unwrap_or(usize::MAX)),
         };
-        // The columns of a stream are fixed when it starts.
-        if follows && inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty()) {
-            let sentence = match schemas {
-                None => "value is \"json\", and no record is a JSON object with fields: give a schema",
-                Some(_) => "the topic is empty, and its subject has no schema: register one first",
-            };
+        let (mut json, inferred) = match infer || schemas.is_some() {
+            true => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
+            false => (schema, Inferred::No),
+        };
+        // A field that is named may be too rare for the sample, or for the scan.
+        let lacks_named = |json: &Option<Schema>| inferred != Inferred::No && lacks(json.as_ref(), columns.as_deref());
+        if lacks_named(&json) && !follows {
+            json = Some(fields_of(&scan, None)?);
+        }
+        if lacks_named(&json) {
+            let whole = ScanOptions { read_committed: scan.parts().read_committed, ..ScanOptions::default() };
+            json = Some(fields_of(&Scan::new(source.clone(), whole)?, None)?);
+        }
+        let lacks_fields = inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
+        // The columns of a stream with schemas are fixed when it starts.
+        if follows && lacks_fields && schemas.is_some() {
+            let sentence = "the topic is empty, and its subject has no schema: register one first";
             return Err(ScanError::Invalid(sentence.to_owned()));
         }
         let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
-        scan.with_shape(shape.choose(columns.as_deref())?)
+        let mut shape = shape.choose(columns.as_deref())?;
+        shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
+        Ok((scan.with_shape(shape)?, lacks_fields))
     })?;
-    let scan = runtime::join(py, &mut fixing)?;
-    Ok(Fixed { scan: scan.map_err(errors::scan)?, auto })
+    let (scan, lacks_fields) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
+    position::check_offset(&scan, &end, "end")?;
+    if end == Position::Latest {
+        position::check_offset(&scan, &start, "start")?;
+    }
+    if let Some(group) = given.start.map(position::group).transpose()?.flatten() {
+        position::warn_of_deleted(py, &scan, &group, &start)?;
+    }
+    if scan.may_lack_rows() {
+        let sentence = format!(
+            "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` may \
+             be anywhere, and the topic is too large to search by default; read_to_end=True reads it to its end"
+        );
+        source::warn(py, &[sentence])?;
+    }
+    Ok(Fixed { scan, auto, lacks_fields })
+}
+
+/// Returns whether a column is named that is neither a column of records nor one of these fields.
+fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
+    let is_field = |name: &str| fields.is_some_and(|fields| fields.column_with_name(name).is_some());
+    columns.unwrap_or_default().iter().any(|(_, name)| {
+        let is_known = Column::ALL.iter().any(|column| column.name() == name) || is_field(name);
+        !is_known && !name.strip_prefix("value.").is_some_and(is_field)
+    })
 }
 
 /// Imports a schema from any object with Arrow's PyCapsule interface, including polars' schemas.
@@ -189,7 +235,7 @@ fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSour
 }
 
 /// Returns the columns: from a list of column names, or from a dict of new names and column names.
-fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     if given.is_instance_of::<PyString>() {
         return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
     }
@@ -203,71 +249,6 @@ fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     }
 }
 
-/// Parses a position: an offset, offsets by partition, a time, a duration back from now, "earliest", "latest", or the
-/// committed offsets of a group.
-fn position(
-    py: Python<'_>,
-    origin: &Origin<'_>,
-    topic: &str,
-    given: &Bound<'_, PyAny>,
-    what: &str,
-) -> PyResult<Position> {
-    if given.is_instance_of::<PyInt>() && !given.is_instance_of::<PyBool>() {
-        return given.extract().map(Position::Offset);
-    }
-    if let Ok(offsets) = given.cast::<PyDict>() {
-        let pairs = offsets.iter().map(|(index, offset)| Ok((index.extract::<i32>()?, offset.extract::<Offset>()?)));
-        return pairs.collect::<PyResult<BTreeMap<_, _>>>().map(Position::Offsets);
-    }
-    if let Ok(list) = given.cast::<PyList>() {
-        let offsets = list.iter().enumerate().map(|(index, offset)| Ok((index as i32, offset.extract::<Offset>()?)));
-        return offsets.collect::<PyResult<BTreeMap<_, _>>>().map(Position::Offsets);
-    }
-    let now = match origin {
-        Origin::Cluster(source) => source.now(),
-        Origin::Logs(..) | Origin::Store(..) => SystemClock::shared().now(),
-    };
-    if let Ok(text) = given.cast::<PyString>() {
-        match text.to_str()? {
-            "earliest" => return Ok(Position::Earliest),
-            "latest" => return Ok(Position::Latest),
-            text => {
-                if let Some(position) = Position::ago(text, now) {
-                    return Ok(position);
-                }
-            }
-        }
-    }
-    let datetime = py.import("datetime")?;
-    if given.is_instance(&datetime.getattr("timedelta")?)? {
-        let seconds: f64 = given.call_method0("total_seconds")?.extract()?;
-        return Ok(Position::Time(now - (seconds * 1000.0).round() as i64));
-    }
-    if given.is_instance(&py.import("strandline.scan")?.getattr("Committed")?)? {
-        let group: String = given.getattr("group_id")?.extract()?;
-        let Origin::Cluster(source) = origin else {
-            return Err(PyValueError::new_err(format!(
-                "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
-            )));
-        };
-        let admin = source.admin()?;
-        let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
-        let of_topic = committed.into_iter().filter(|(name, _)| name.topic == topic);
-        return Ok(Position::Offsets(of_topic.map(|(name, committed)| (name.partition, committed.offset)).collect()));
-    }
-    let is_date =
-        given.is_instance(&datetime.getattr("date")?)? && !given.is_instance(&datetime.getattr("datetime")?)?;
-    let moment = if is_date { given.call_method0("isoformat")? } else { given.clone() };
-    match convert::timestamp(&moment) {
-        Ok(timestamp) => Ok(Position::Time(timestamp)),
-        Err(_) => Err(PyValueError::new_err(format!(
-            "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
-             duration back from now ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
-            given.repr()?
-        ))),
-    }
-}
-
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub(crate) struct NativeScan {
@@ -276,11 +257,21 @@ pub(crate) struct NativeScan {
     auto: bool,
     /// How another process finds the topic.
     place: Location,
+    group: Option<Arc<StartGroup>>,
 }
+
+/// The cluster and the group at whose committed offsets a scan starts.
+type StartGroup = Home<(Arc<Source>, String)>;
 
 impl NativeScan {
     fn with(&self, scan: Scan) -> NativeScan {
-        NativeScan { scan: Home::new("scan", scan), auto: self.auto, place: self.place.clone() }
+        NativeScan { scan: Home::new("scan", scan), auto: self.auto, place: self.place.clone(), group: None }
+    }
+
+    /// Returns the same rows with other columns.
+    fn reshaped(&self, shape: Shape) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.with_shape(shape).map_err(errors::scan)?;
+        Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
     }
 
     /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
@@ -346,8 +337,13 @@ impl NativeScan {
     }
 
     /// Return the same scan with only these of its columns, in this order.
-    fn select(&self, names: Vec<String>) -> PyResult<NativeScan> {
-        let scan = self.scan.get()?;
+    fn select(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
+        let mut scan = self.scan.get()?.clone();
+        let is_known = |name: &String| scan.shape().columns.iter().any(|(known, _)| known == name);
+        if scan.shape().inferred == Inferred::Fields && !names.iter().all(is_known) {
+            // The field may be too rare for the sample.
+            scan = self.widened(py)?.scan.get()?.clone();
+        }
         let own = &scan.shape().columns;
         let found = names.iter().map(|name| {
             let column = own.iter().find(|(known, _)| known == name);
@@ -357,7 +353,57 @@ impl NativeScan {
             })
         });
         let columns = found.collect::<PyResult<_>>()?;
-        Ok(self.with(scan.with_shape(scan.shape().clone().only(columns)).map_err(errors::scan)?))
+        self.reshaped(scan.shape().clone().only(columns))
+    }
+
+    /// Return the same scan without these of its columns. Fields that only later records have still become columns.
+    fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
+        let mut shape = self.scan.get()?.shape().clone();
+        let is_own = |name: &String| shape.columns.iter().any(|(it, of)| it == name && !matches!(of, Column::Field(_)));
+        if !names.iter().all(is_own) {
+            // A field without a column would count as new, so all fields are fixed first.
+            if shape.inferred == Inferred::Fields {
+                shape = self.widened(py)?.scan.get()?.shape().clone();
+            }
+            self.reshaped(shape.clone())?.select(py, names.clone())?;
+            let columns = shape.columns.clone();
+            shape = shape.only(columns);
+        }
+        shape.columns.retain(|(name, _)| !names.contains(name));
+        self.reshaped(shape)
+    }
+
+    /// Return the same rows with only their partition, offset and timestamp.
+    fn records(&self) -> PyResult<NativeScan> {
+        let columns = [Column::Partition, Column::Offset, Column::Timestamp].map(|it| (it.name().to_owned(), it));
+        self.reshaped(Shape { columns: columns.into(), ..Shape::default() })
+    }
+
+    /// The largest number of rows, if there is a limit.
+    #[getter]
+    fn most(&self) -> PyResult<Option<u64>> {
+        Ok(self.scan.get()?.parts().limit)
+    }
+
+    /// Whether its end is a time.
+    #[getter]
+    fn ends_at_time(&self) -> PyResult<bool> {
+        Ok(self.scan.get()?.parts().times.end.is_some())
+    }
+
+    /// The group at whose committed offsets the scan starts.
+    #[getter]
+    fn group_id(&self) -> PyResult<Option<&str>> {
+        self.group.as_ref().map(|group| Ok(group.get()?.1.as_str())).transpose()
+    }
+
+    /// Commit these offsets, by partition, for that group.
+    fn commit(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
+        let (source, group) = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
+        let (admin, topic) = (source.admin()?, self.topic()?);
+        let named = |(partition, offset)| (TopicPartition::new(topic, partition), CommittedOffset::new(offset));
+        let offsets = offsets.into_iter().map(named).collect();
+        runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(errors::client)
     }
 
     /// Return the same scan with column types that fit every value; this reads all records.
@@ -378,9 +424,9 @@ impl NativeScan {
         Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
     }
 
-    /// Return the same scan from the first record at or after this timestamp (milliseconds since 1970).
-    fn since(&self, py: Python<'_>, timestamp: Timestamp) -> PyResult<NativeScan> {
-        let scan = self.scan.get()?.clone();
+    /// Return the same scan without the records before this time.
+    fn since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
+        let (scan, timestamp) = (self.scan.get()?.clone(), convert::timestamp(timestamp)?);
         let since = runtime::join(py, &mut runtime::apart(move || scan.since(timestamp))?)?;
         Ok(self.with(since.map_err(errors::scan)?))
     }
@@ -409,7 +455,7 @@ impl NativeScan {
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
         let (scan, place, auto) = pickling::read(py, state)?;
-        Ok(NativeScan { scan: Home::new("scan", scan), auto, place })
+        Ok(NativeScan { scan: Home::new("scan", scan), auto, place, group: None })
     }
 }
 

@@ -1,6 +1,6 @@
-//! `scan`: the same for a topic of a cluster and for a topic in a data dir.
+//! `scan` and its short forms: the same for a topic of a cluster and for a topic in a data dir.
 
-/// Gives a class the method `scan`. Its method `origin` returns where the records are, and the topic's name.
+/// Gives a class the method `scan` and its short forms. Its method `origin` returns where the records are, and the topic's name.
 macro_rules! scannable {
     ($class:ident) => {
         #[pymethods]
@@ -14,16 +14,18 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             /// start : int, list, dict, datetime, timedelta, str or Committed, default "earliest"
-            ///     An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (the first record at or
-            ///     after that time; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
+            ///     An offset, a list or dict of offsets by partition, a `datetime` or ISO 8601 (no record with an older
+            ///     timestamp is read; UTC if a text has no zone), a `timedelta` or a duration back from now ("90s",
             ///     "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
             /// end : like `start`, default "latest"
-            ///     The record at this position is not included.
+            ///     The record at this position is not included; for a time, no record with this timestamp or a later one.
             /// partitions : list of int, optional
             ///     By default all.
             /// columns : list of str or dict of str to str, optional
             ///     The columns to read, also fields of JSON values; a dict renames them (`{"new name": "column"}`). By
-            ///     default all.
+            ///     default all. If a field is not among the inferred ones, all records are searched for it.
+            /// headers : bool, default True
+            ///     `False` leaves out the column `headers`, whose lists CSV files and `drop_duplicates` cannot handle.
             /// key : str, default "binary"
             ///     The format of the bytes: "binary", "utf8", or a number as Kafka's serializers write it ("int16",
             ///     "int32", "int64", "float32", "float64"). "schema" is as for `value`, in one column.
@@ -51,6 +53,10 @@ macro_rules! scannable {
             ///     The largest number of rows in total.
             /// isolation : {"read_committed", "read_uncommitted"}, default "read_committed"
             ///     "read_uncommitted" includes the records of open and aborted transactions.
+            /// read_to_end : bool, default False
+            ///     Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
+            ///     records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
+            ///     searches to the end.
             ///
             /// Raises
             /// ------
@@ -71,11 +77,13 @@ macro_rules! scannable {
             /// [(1, 'AA'), (2, 'UA')]
             #[pyo3(
                 signature = (
-                    start=None, end=None, *, partitions=None, columns=None, key="binary", value="binary", schema=None,
-                    binary="auto", errors="raise", batch_rows=None, limit=None, isolation="read_committed"
+                    start=None, end=None, *, partitions=None, columns=None, headers=true, key="binary", value="binary",
+                    schema=None, binary="auto", errors="raise", batch_rows=None, limit=None, isolation="read_committed",
+                    read_to_end=false
                 ),
-                text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, key='binary', \
-                    value='binary', schema=None, binary='auto', errors='raise', batch_rows=None, limit=None, isolation='read_committed')"
+                text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
+                    key='binary', value='binary', schema=None, binary='auto', errors='raise', batch_rows=None, limit=None, \
+                    isolation='read_committed', read_to_end=False)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -85,6 +93,7 @@ macro_rules! scannable {
                 end: Option<&Bound<'py, PyAny>>,
                 partitions: Option<Vec<i32>>,
                 columns: Option<&Bound<'py, PyAny>>,
+                headers: bool,
                 key: &str,
                 value: &str,
                 schema: Option<&Bound<'py, PyAny>>,
@@ -93,6 +102,7 @@ macro_rules! scannable {
                 batch_rows: Option<usize>,
                 limit: Option<u64>,
                 isolation: &str,
+                read_to_end: bool,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
@@ -108,9 +118,85 @@ macro_rules! scannable {
                     batch_rows,
                     limit,
                     isolation,
+                    headers,
+                    read_to_end,
                     follows: false,
                 };
                 scan::make(py, &origin, name, given)
+            }
+
+            /// Return the first rows of `scan`, which show themselves as a table with the types of its columns.
+            ///
+            /// Parameters
+            /// ----------
+            /// rows : int, default 5
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(signature = (rows=5, **options))]
+            fn head<'py>(
+                slf: &Bound<'py, Self>,
+                rows: i64,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.call_method("scan", (), options)?.call_method1("head", (rows,))
+            }
+
+            /// Return the newest rows of `scan`, as `Scan.tail` does.
+            ///
+            /// Parameters
+            /// ----------
+            /// rows : int, default 5
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(signature = (rows=5, **options))]
+            fn tail<'py>(
+                slf: &Bound<'py, Self>,
+                rows: i64,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.call_method("scan", (), options)?.call_method1("tail", (rows,))
+            }
+
+            /// Read the topic into a `pandas.DataFrame`: short for `scan(**options).to_pandas()`.
+            ///
+            /// Parameters
+            /// ----------
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(name = "to_pandas", signature = (**options))]
+            fn read_pandas<'py>(
+                slf: &Bound<'py, Self>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.call_method("scan", (), options)?.call_method0("to_pandas")
+            }
+
+            /// Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
+            ///
+            /// Parameters
+            /// ----------
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(name = "to_polars", signature = (**options))]
+            fn read_polars<'py>(
+                slf: &Bound<'py, Self>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.call_method("scan", (), options)?.call_method0("to_polars")
+            }
+
+            /// Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
+            ///
+            /// Parameters
+            /// ----------
+            /// **options
+            ///     As in `scan`.
+            #[pyo3(name = "to_pyarrow", signature = (**options))]
+            fn read_pyarrow<'py>(
+                slf: &Bound<'py, Self>,
+                options: Option<&Bound<'py, pyo3::types::PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.call_method("scan", (), options)?.call_method0("to_pyarrow")
             }
         }
     };

@@ -17,6 +17,7 @@ use tokio::sync::{MutexGuard, Notify};
 use strandline::arrow::follow::{Follow, MAX_WAIT};
 use strandline::arrow::{Binary, ScanError, ScanParts, Shape};
 use strandline::client::consumer::Consumer;
+use strandline::common::ids::Offset;
 use strandline::config::Scope;
 
 use crate::runtime;
@@ -33,7 +34,9 @@ const CLOSE: Duration = Duration::from_secs(30);
 
 struct Inner {
     follow: tokio::sync::Mutex<Follow>,
-    shape: Shape,
+    /// The columns and the positions after the last batch, which any thread may read.
+    shape: Mutex<Shape>,
+    positions: Mutex<BTreeMap<i32, Offset>>,
     closed: AtomicBool,
     /// Whether the reader closed it, rather than its cluster.
     left: AtomicBool,
@@ -92,7 +95,8 @@ pub(crate) fn make<'py>(
         Some(seconds) => Duration::try_from_secs_f64(seconds)
             .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
     };
-    let Fixed { scan, auto } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let columns = given.columns.map(scan::columns).transpose()?;
+    let Fixed { scan, auto, lacks_fields } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
     let mut parts: ScanParts = scan.parts();
     if auto {
         // The layout that pyarrow can process.
@@ -113,10 +117,14 @@ pub(crate) fn make<'py>(
     let values = source.values(py, Scope::Consumer, None, None, &own)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let shape = parts.shape.clone();
-    let follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    let mut follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    if lacks_fields {
+        follow.infer_from_first_rows(columns);
+    }
     let inner = Arc::new(Inner {
+        positions: Mutex::new(follow.positions().clone()),
         follow: tokio::sync::Mutex::new(follow),
-        shape,
+        shape: Mutex::new(shape),
         closed: AtomicBool::new(false),
         left: AtomicBool::new(false),
         closing: Notify::new(),
@@ -156,13 +164,19 @@ impl NativeStream {
     /// The columns: the name and the content of each.
     #[getter]
     fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
-        let shape = &self.inner.get()?.shape;
+        let shape = self.inner.get()?.shape.lock();
         Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+    }
+
+    /// The offset after the returned rows of each partition.
+    #[getter]
+    fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
+        Ok(self.inner.get()?.positions.lock().clone())
     }
 
     /// Return an Arrow schema in a capsule.
     fn schema<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
-        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.shape.schema().as_ref());
+        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.shape.lock().schema().as_ref());
         PyCapsule::new_with_value(py, schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?, SCHEMA)
     }
 
@@ -192,6 +206,8 @@ impl NativeStream {
         match runtime::wait(py, next)? {
             Some(next) => {
                 let next = next.map_err(errors::scan)?;
+                inner.shape.lock().clone_from(follow.shape());
+                inner.positions.lock().clone_from(follow.positions());
                 let known = &mut *inner.warned.lock();
                 let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
                 let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();

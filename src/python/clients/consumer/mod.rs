@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::{PyStopAsyncIteration, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
-use shared::{Shared, topic_names};
+use shared::{Most, Shared, topic_names};
 use tokio::sync::Notify;
 
 use strandline::client::consumer::Consumer as Reader;
@@ -564,7 +564,7 @@ faces! {
             signature = (max_records=None, timeout=Some(1.0)),
             text_signature = "($self, max_records=None, timeout=1.0)"
         )]
-        fn poll(&self, py: Python<'_>, max_records: Option<i64>, timeout: Option<f64>) -> PyResult<Vec<Message>> {
+        fn poll(&self, py: Python<'_>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Vec<Message>> {
             let inner = self.0.inner()?;
             let most = shared::most(max_records)?;
             let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
@@ -641,7 +641,7 @@ faces! {
             signature = (max_records=None, timeout=Some(1.0)),
             text_signature = "($self, max_records=None, timeout=1.0)"
         )]
-        fn poll(slf: &Bound<'_, Self>, max_records: Option<i64>, timeout: Option<f64>) -> PyResult<Coroutine> {
+        fn poll(slf: &Bound<'_, Self>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Coroutine> {
             let (most, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
             later("AsyncConsumer.poll", slf, most, Some(timeout))
         }

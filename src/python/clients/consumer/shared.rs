@@ -142,10 +142,30 @@ pub(crate) fn topic_names(topics: Option<&Bound<'_, PyAny>>) -> PyResult<Option<
 }
 
 /// Returns the largest number of messages that `poll` may return.
-pub(crate) fn most(max_records: Option<i64>) -> PyResult<Option<usize>> {
-    match max_records {
-        Some(most) if most < 1 => Err(errors::invalid(format!("max_records is {most}: it must be at least 1"))),
+pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
+    match max_records.map(|most| most.0) {
+        Some(most) if most < 1 => Err(errors::invalid(format!(
+            "max_records is {most}: it must be at least 1; poll(timeout=0) returns without waiting"
+        ))),
         most => Ok(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX))),
+    }
+}
+
+/// The first argument of `poll`, where confluent-kafka has the timeout.
+pub(crate) struct Most(i64);
+
+impl<'py> FromPyObject<'_, 'py> for Most {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Most> {
+        object.extract().map(Most).map_err(|error: PyErr| match object.cast::<pyo3::types::PyFloat>() {
+            Ok(seconds) => pyo3::exceptions::PyTypeError::new_err(format!(
+                "the first argument of poll is max_records, an integer: to wait, write poll(timeout={:?}), which \
+                 returns a list of messages",
+                seconds.value()
+            )),
+            Err(_) => error,
+        })
     }
 }
 

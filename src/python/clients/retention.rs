@@ -1,0 +1,72 @@
+//! Warns a producer whose records are older than the retention of their topic: brokers accept and soon delete them.
+//!
+//! The configs of a topic are requested once, at its first record with an old timestamp. If they are not available, for
+//! example without the permission, there is no warning.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use strandline::client::admin::Admin;
+use strandline::client::admin::configs::Resource;
+use strandline::common::ids::Timestamp;
+
+use crate::source::Source;
+
+/// The age in milliseconds below which a record is not checked.
+const RECENT: i64 = 60_000;
+/// How long the request for the configs may take.
+const PATIENCE: Duration = Duration::from_secs(2);
+const HOUR: i64 = 3_600_000;
+
+/// The age in milliseconds from which the records of a topic are checked; `i64::MAX` if no more are.
+#[derive(Default)]
+pub(crate) struct Retention(Mutex<HashMap<String, i64>>);
+
+impl Retention {
+    /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
+    /// until then.
+    pub(crate) fn claim(&self, source: &Source, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
+        let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
+        let age = source.now().saturating_sub(timestamp);
+        if age <= RECENT {
+            return None;
+        }
+        let mut limits = self.0.lock();
+        if limits.get(topic).is_some_and(|limit| age <= *limit) {
+            return None;
+        }
+        limits.insert(topic.to_owned(), i64::MAX);
+        Some(age)
+    }
+
+    /// Returns the warning, if retention deletes a record of this age.
+    pub(crate) async fn check(&self, source: &Source, topic: &str, age: i64) -> Option<String> {
+        let admin = source.admin().ok()?;
+        let limit = tokio::time::timeout(PATIENCE, limit(admin, topic)).await.ok()??;
+        if age <= limit {
+            self.0.lock().insert(topic.to_owned(), limit);
+            return None;
+        }
+        let old = match age / HOUR {
+            0..2 => format!("{} s", age / 1000),
+            hours @ 2..48 => format!("{hours} hours"),
+            hours => format!("{} days", hours / 24),
+        };
+        Some(format!(
+            "a record for topic {topic} has a timestamp that is {old} old, and retention.ms of the topic is {limit}: \
+             retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
+             call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
+        ))
+    }
+}
+
+/// Returns `retention.ms` of a topic, if it deletes records by the timestamps of their producers.
+async fn limit(admin: &Admin, topic: &str) -> Option<i64> {
+    let described = admin.describe_configs(&[Resource::Topic(topic.to_owned())], false).await.ok()?;
+    let configs = described.into_iter().next()?.1.ok()?;
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";
+    value("retention.ms")?.parse().ok().filter(|limit| applies && *limit >= 0)
+}

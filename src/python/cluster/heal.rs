@@ -1,0 +1,50 @@
+//! Ends all faults of a cluster at once.
+
+use pyo3::prelude::*;
+
+use strandline::cluster::{Links, LocalError};
+
+use crate::cluster::Cluster;
+use crate::runtime::call::Call;
+use crate::runtime::errors;
+
+#[pymethods]
+impl Cluster {
+    /// End all faults: heal the network and the disks, stop refusing requests, and resume or start every broker.
+    ///
+    /// Replicas catch up afterwards: `wait_healthy` waits for that.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster() as cluster:
+    /// ...     cluster.brokers[0].kill()
+    /// ...     cluster.heal()
+    /// ...     cluster.brokers[0].state
+    /// 'running'
+    fn heal(&self, py: Python<'_>) -> PyResult<()> {
+        let brokers = self.running()?;
+        let healing = async move {
+            let local = brokers.local();
+            let ids = local.ids();
+            ids.iter().try_for_each(|id| local.resume_broker(*id))?;
+            local.change_links(Links::heal).await;
+            let refusals = std::mem::take(&mut *brokers.refusals.lock());
+            for (id, fault) in refusals {
+                // This fails if the fault has ended already, for example with its broker.
+                let _ = local.end_refusal(id, fault).await;
+            }
+            let mut down = Vec::new();
+            for id in ids {
+                local.heal_disk(id).await?;
+                if !local.state(id)?.is_up() {
+                    down.push(local.start_broker(id));
+                }
+            }
+            // A broker may need a majority of the others to start.
+            futures_util::future::join_all(down).await.into_iter().collect()
+        };
+        let healed = |py: Python<'_>, done: Result<(), LocalError>| done.map(|()| py.None()).map_err(errors::local);
+        Call::raw(healing, healed).whole().wait(py).map(drop)
+    }
+}

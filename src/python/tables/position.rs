@@ -1,0 +1,174 @@
+//! The `start` and `end` of a scan: offsets, times and the committed offsets of a group.
+//!
+//! An integer of any library is an offset. A value that may mean an offset or a time is an error that shows both.
+
+use std::collections::BTreeMap;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyByteArray, PyBytes, PyString};
+
+use strandline::arrow::Scan;
+use strandline::arrow::scan::Position;
+use strandline::common::clock::SystemClock;
+use strandline::common::ids::Offset;
+
+use crate::runtime::{convert, errors};
+use crate::tables::origin::Origin;
+use crate::{runtime, source};
+
+/// The seconds since 1970 that look like a time: from 2001 to 2103.
+const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;
+/// Text of digits is a time from this number of milliseconds on, which is in 1973.
+const LEAST_MILLIS: i64 = 100_000_000_000;
+
+/// Returns the id of the group, if a position is `committed(group_id)`.
+pub(crate) fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
+    match given.is_instance(&given.py().import("strandline.scan")?.getattr("Committed")?)? {
+        true => given.getattr("group_id")?.extract().map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Parses the position `what` for these partitions of a topic: an offset, offsets by partition, a time, a duration back
+/// from now, "earliest", "latest", or the committed offsets of a group.
+pub(crate) fn parse(
+    origin: &Origin<'_>,
+    (topic, partitions): (&str, Option<&[i32]>),
+    given: &Bound<'_, PyAny>,
+    what: &str,
+) -> PyResult<Position> {
+    let (py, given) = (given.py(), &convert::plain(given)?);
+    if convert::is_integer(given)? {
+        return offset(given, what).map(Position::Offset);
+    }
+    let now = match origin {
+        Origin::Cluster(source) => source.now(),
+        Origin::Logs(..) | Origin::Store(..) => SystemClock::shared().now(),
+    };
+    if let Ok(text) = given.cast::<PyString>() {
+        if let Some(position) = of_text(text.to_str()?, now, what)? {
+            return Ok(position);
+        }
+    } else if let Some(offsets) = by_partition(given, topic, what)? {
+        return Ok(Position::Offsets(offsets));
+    }
+    if given.is_instance(&py.import("datetime")?.getattr("timedelta")?)? {
+        let seconds: f64 = given.call_method0("total_seconds")?.extract()?;
+        if seconds < 0.0 {
+            return Err(PyValueError::new_err(format!(
+                "{what} is a timedelta of {seconds} s, which may be in the past or in the future: a positive one counts \
+                 back from now, and a datetime can be in the future"
+            )));
+        }
+        return Ok(Position::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
+    }
+    if let Some(group) = group(given)? {
+        let Origin::Cluster(source) = origin else {
+            return Err(PyValueError::new_err(format!(
+                "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
+            )));
+        };
+        let admin = source.admin()?;
+        let committed = runtime::wait(py, admin.group_offsets(&group, None))?.map_err(errors::client)?;
+        let is_read = |partition| partitions.is_none_or(|partitions| partitions.contains(&partition));
+        let own = committed.into_iter().filter(|(name, _)| name.topic == topic && is_read(name.partition));
+        return Ok(Position::Offsets(own.map(|(name, committed)| (name.partition, committed.offset)).collect()));
+    }
+    match convert::timestamp(given) {
+        Ok(timestamp) => Ok(Position::Time(timestamp)),
+        Err(_) => Err(PyValueError::new_err(format!(
+            "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
+             duration back from now ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
+            given.repr()?
+        ))),
+    }
+}
+
+/// Parses a word or a duration; `None` for text that may be a time.
+fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
+    match (text, text.parse::<i64>()) {
+        ("earliest", _) => Ok(Some(Position::Earliest)),
+        ("latest", _) => Ok(Some(Position::Latest)),
+        (_, Ok(number)) if number < LEAST_MILLIS => Err(PyValueError::new_err(format!(
+            "{what} is the text '{text}', which may be an offset or a time: write {what}={number} for the offset, or a \
+             time such as '2013-01-31'"
+        ))),
+        _ => Ok(Position::ago(text, now)),
+    }
+}
+
+fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
+    let wrong = |instead: &str| PyValueError::new_err(format!("{what} is {given}: {instead}"));
+    if !convert::is_integer(given)? {
+        return Err(wrong("an offset must be an integer"));
+    }
+    match given.extract::<Offset>() {
+        Ok(offset) if offset < 0 => Err(wrong(&format!(
+            "an offset is at least 0, and does not count from the end; tail({}) has the last records",
+            offset.unsigned_abs()
+        ))),
+        Ok(offset) => Ok(offset),
+        Err(_) => Err(wrong("an offset has at most 63 bits")),
+    }
+}
+
+/// Returns the offsets of a mapping, such as a dict or a series of pandas, or of a sequence; `None` for another object.
+fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<Option<BTreeMap<i32, Offset>>> {
+    let mut offsets = BTreeMap::new();
+    let of = |partition: i32| format!("{what} of partition {partition}");
+    if given.hasattr("items")? {
+        for pair in given.call_method0("items")?.try_iter()? {
+            let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
+            // The keys of a JSON object are text.
+            let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
+            let named = || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, it)| it);
+            let Some(partition) = number.or_else(named) else {
+                let sentence = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
+                return Err(PyValueError::new_err(sentence));
+            };
+            offsets.insert(partition, offset(&value, &of(partition))?);
+        }
+        return Ok(Some(offsets));
+    }
+    if !given.hasattr("__getitem__")? || given.is_instance_of::<PyBytes>() || given.is_instance_of::<PyByteArray>() {
+        return Ok(None);
+    }
+    let Ok(values) = given.try_iter() else { return Ok(None) };
+    for (partition, value) in (0..).zip(values) {
+        offsets.insert(partition, offset(&value?, &of(partition))?);
+    }
+    Ok(Some(offsets))
+}
+
+/// Refuses an offset that no partition has reached, and that looks like a time since 1970.
+pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyResult<()> {
+    let Position::Offset(offset) = *position else { return Ok(()) };
+    let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
+    // The largest integers of 32 bits mean "no end".
+    let is_time = |length: i64| SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
+    match units.into_iter().find(|(_, length)| is_time(*length)) {
+        Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset) => Err(PyValueError::new_err(format!(
+            "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
+             time, pass a datetime or numpy.datetime64({offset}, '{unit}')",
+            scan.topic()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Warns if records at the committed offsets of a group were deleted before the group has read them.
+pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: &str, start: &Position) -> PyResult<()> {
+    let Position::Offsets(offsets) = start else { return Ok(()) };
+    let deleted = scan.ranges().iter().filter_map(|range| {
+        let committed = offsets.get(&range.partition).filter(|committed| **committed < range.start)?;
+        Some(format!(
+            "retention or DeleteRecords deleted records {committed} to {} of {}-{} before group {group} read them: the \
+             scan starts after them; a larger retention.ms keeps records longer",
+            range.start,
+            scan.topic(),
+            range.partition
+        ))
+    });
+    source::warn(py, &deleted.collect::<Vec<_>>())
+}
