@@ -23,12 +23,15 @@ one test, a class or a module; its values are added to the options. Tests whose 
 `seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
 With `clock="manual"` a test has its own cluster and controls its time: `kafka_cluster.clock.advance("7d")`.
 
+After each test the faults that it has left are ended, and brokers that are down are started again.
+
 Under pytest-xdist each worker has its own clusters, and a seed is called once for all workers. When a test fails, its
 report has a section with the last records of its topics.
 """
 
 from __future__ import annotations
 
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
@@ -123,6 +126,19 @@ def _kafka_run(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFac
         del pytestconfig.stash[_RUN]
 
 
+@pytest.fixture(autouse=True)
+def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
+    """Heal the clusters after the test's own fixtures have ended, and then close what needs a healthy cluster."""
+    run = pytestconfig.stash.get(_RUN, None)
+    # A fixture of a class or a module may have stopped a broker for all its tests.
+    heals = run is None or run.clusters.are_up()
+    with ExitStack() as closing:
+        yield closing
+        run = pytestconfig.stash.get(_RUN, None)
+        if run and heals:
+            run.clusters.heal()
+
+
 @pytest.fixture(scope="session")
 def kafka_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
     """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
@@ -153,7 +169,7 @@ def kafka_schema_registry(kafka_cluster: Cluster) -> str:
 
 @pytest.fixture
 def kafka_topic_factory(
-    request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run
+    request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
 ) -> Iterator[TopicFactory]:
     """Create topics for this test: call it with a suffix for the name, `partitions` and `config`, all optional."""
     from strandline.testing import TopicFactory
@@ -169,9 +185,17 @@ def kafka_topic_factory(
     config = {**_pairs(request.config, "strandline_topic_config"), **requested["topic_config"]}
     partitions = requested["partitions"] or _partitions(request.config)
     factory = _kafka_run.factories[node.nodeid] = TopicFactory(kafka_cluster, node.name, partitions, config)
+    _kafka_cleanup.callback(_delete_topics, factory)
     yield factory
     del _kafka_run.factories[node.nodeid]
-    factory.close()
+
+
+def _delete_topics(factory: TopicFactory) -> None:
+    from strandline.errors import ClosedError
+
+    # A cluster of a single test is closed by now.
+    with suppress(ClosedError):
+        factory.close()
 
 
 @pytest.fixture
@@ -182,17 +206,17 @@ def kafka_topic(kafka_topic_factory: TopicFactory) -> KafkaTopic:
 
 # The producer is closed before the topics are deleted, so that it can still send its remaining records.
 @pytest.fixture
-def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory) -> Iterator[Producer]:
+def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack) -> Producer:
     """A producer with `linger.ms` 0, closed after the test."""
-    with kafka_cluster.producer(linger_ms=0) as producer:
-        yield producer
+    return _kafka_cleanup.enter_context(kafka_cluster.producer(linger_ms=0))
 
 
 @pytest.fixture
-def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic) -> Iterator[Consumer]:
+def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_cleanup: ExitStack) -> Consumer:
     """A consumer of `kafka_topic`, from its start; iteration stops at the topic's end, `poll(timeout=...)` waits."""
-    with kafka_cluster.consumer(kafka_topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
-        yield consumer
+    return _kafka_cleanup.enter_context(
+        kafka_cluster.consumer(kafka_topic, auto_offset_reset="earliest", stop_at_end=True)
+    )
 
 
 def _uses_kafka(item: pytest.Item) -> bool:
@@ -289,7 +313,10 @@ def _topics_of(item: pytest.Item, run: _Run) -> str:
         return ""
     topics = [topic.name for topic in factory.made] if factory else []
     try:
-        topics += sorted(set(cluster.admin().list_topics()) - run.before)
+        admin = cluster.admin()
+        if not any(broker.state == "running" for broker in cluster.brokers):
+            return "could not be read: no broker is running"
+        topics += sorted(set(admin.list_topics()) - run.before)
     except KafkaError as error:
         return f"could not be listed: {error}"
     return report(cluster, topics)

@@ -18,15 +18,17 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import itertools
+import operator
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._strandline import Cluster, Message, Topic
-from strandline.errors import KafkaError, TopicAlreadyExistsError
+from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -202,6 +204,25 @@ class Clusters:
             self._running.remove((spec, cluster))
             cluster.close()
 
+    def are_up(self) -> bool:
+        """Return whether all brokers of the open clusters run, and none is paused."""
+        for _, cluster in self._running:
+            with suppress(ClosedError):
+                # This raises for a closed cluster, whose brokers count as stopped.
+                cluster.admin()
+                if any(broker.state != "running" for broker in cluster.brokers):
+                    return False
+        return True
+
+    def heal(self) -> None:
+        """End the faults of all open clusters, and wait for the brokers that were down."""
+        were_up = self.are_up()
+        for _, cluster in self._running:
+            with suppress(ClosedError):
+                cluster.heal()
+                if not were_up:
+                    cluster.wait_healthy()
+
     def close(self) -> None:
         """Stop all clusters."""
         while self._running:
@@ -251,9 +272,37 @@ class KafkaTopic(str):
         """The `Topic` object: its partitions, offsets and configs, and `scan()`."""
         return self.cluster.topic(self.name)
 
-    def messages(self) -> list[Message]:
-        """Read all records that the topic has now, in the order of its partitions and offsets."""
-        return _last_messages(self.cluster, self.name)
+    def messages(self, count: int | None = None, timeout: float = 10.0) -> list[Message]:
+        """Read all records of the topic, in the order of its partitions and offsets.
+
+        Parameters
+        ----------
+        count : int, optional
+            First wait until the topic has at least this many records. By default it does not wait.
+        timeout : float, default 10.0
+            How long to wait for them, in seconds.
+
+        Raises
+        ------
+        AssertionError
+            If there are fewer records after `timeout`; it shows those that have arrived.
+        """
+        __tracebackhide__ = True
+        wanted, until = operator.index(count or 0), time.monotonic() + float(timeout)
+        if wanted < 0:
+            raise ValueError(f"count is {wanted}: it must be at least 0")
+        found = _last_messages(self.cluster, self.name)
+        if len(found) >= wanted:
+            return found
+        with self.cluster.consumer(self.name, auto_offset_reset="earliest") as consumer:
+            arrived = 0
+            while arrived < wanted and (left := until - time.monotonic()) > 0:
+                arrived += len(consumer.poll(timeout=left))
+        found = _last_messages(self.cluster, self.name)
+        if len(found) < wanted:
+            lines = "".join(f"\n  partition {message.partition}  {_line(message)}" for message in found[-_RECORDS:])
+            raise AssertionError(f"{len(found)} of {wanted} records arrived in {self.name} within {timeout} s{lines}")
+        return found
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
         """Pickle only the name, because the cluster exists only in this process."""

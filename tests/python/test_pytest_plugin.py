@@ -113,6 +113,40 @@ def test_topics_are_deleted_after_their_test(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess().assert_outcomes(passed=3)
 
 
+def test_faults_of_a_test_do_not_reach_the_next(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(
+        """
+        import pytest
+
+        FAULTS = ["broker.kill()", "broker.stop()", "broker.pause()", "disk.fill()"]
+        FAULTS += ["broker.fail_requests('Produce', 2)"]
+
+        @pytest.mark.parametrize("fault", [*FAULTS, "None"])
+        def test_leaves_a_fault(kafka_cluster, kafka_topic, kafka_producer, fault):
+            assert kafka_cluster.admin().list_topics() == [kafka_topic]
+            kafka_producer.send(kafka_topic, "v").result(10)
+            [broker] = kafka_cluster.brokers
+            eval(fault, {"broker": broker, "disk": kafka_cluster.disk(broker.id)})
+
+        def test_fails_during_an_outage(kafka_cluster, kafka_topic):
+            kafka_cluster.brokers[0].kill()
+            assert False
+
+        @pytest.fixture
+        def outage(kafka_cluster):
+            kafka_cluster.brokers[0].kill()
+            yield
+            kafka_cluster.brokers[0].start()
+
+        def test_ends_its_own_fault(outage):
+            pass
+        """
+    )
+    result = pytester.runpytest_subprocess(timeout=50)
+    result.assert_outcomes(passed=7, failed=1)
+    result.stdout.fnmatch_lines(["*no broker is running*"])
+
+
 def test_options_are_those_of_pyproject(pytester: pytest.Pytester) -> None:
     pytester.makepyprojecttoml(
         """
