@@ -1,35 +1,115 @@
 """The notebooks run completely, and are committed with the output of their cells."""
 
+import datetime as dt
+import functools
 import json
 import os
+import re
 import subprocess
 import sys
+import zipfile
+from collections import Counter
 from pathlib import Path
+from statistics import fmean
 
+import polars as pl
 import pytest
+from kafka.partitioner import murmur2
+
+from strandline import demo
 
 NOTEBOOKS = sorted((Path(__file__).parents[2] / "notebooks").glob("*.ipynb"))
 RUNNER = Path(__file__).with_name("notebook.py")
 
-# Expected output of some cells, because a notebook can run and still show wrong results.
-SHOWN = {
-    "tour": [
-        "Topic 'flights': 4 partitions, 80,000 records",
-        "<Scan of 'flights': 80,000 offsets",
-        "(True, ['offset', 'key'])",
-        "Group 'tour': Empty, 0 members, ",
-        "shape: (3, 3)",
-        "\n80000\n",
-    ],
-    "replace_your_kafka_container": ["1 passed"],
-    "explore_a_data_dir": [
-        "(['readings'], ['__cluster_metadata', '__consumer_offsets', 'readings'])",
-        "Topic 'readings' in a data dir: 2 partitions, 10,000 records",
-        "are left out",
-        "(True, True)",
-        "read the topics through the broker, or stop it first",
-    ],
-}
+
+def partition_of(key: str, count: int) -> int:
+    """Return the partition of a key, as kafka-python chooses it."""
+    return int(murmur2(key.encode()) & 0x7FFFFFFF) % count
+
+
+def ranges_of(partitions: list[int]) -> dict[int, tuple[int, int]]:
+    return {partition: (0, count) for partition, count in sorted(Counter(partitions).items())}
+
+
+def of_tour() -> list[object]:
+    """Compute the outputs of the tour from the file of flights, without a broker."""
+    with zipfile.ZipFile(demo.source()) as archive:
+        source = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=80_000)
+    hour = pl.col("time_hour").str.to_datetime("%Y-%m-%dT%H:%M:%SZ", time_unit="ms", time_zone="UTC")
+    partitions = {carrier: partition_of(carrier, 4) for carrier in source["carrier"].unique()}
+    flights = source.with_columns(
+        partition=pl.col("carrier").replace_strict(partitions, return_dtype=pl.Int32),
+        timestamp=hour + pl.duration(minutes="minute", time_unit="ms"),
+    )
+    flights = flights.with_columns(offset=pl.int_range(pl.len()).over("partition")).sort("partition", "offset")
+    columns = ["partition", "offset", "timestamp", "carrier", "flight", "origin", "dest", "dep_delay", "arr_delay"]
+    delays = flights.group_by("carrier").agg(flights=pl.len(), delay=pl.col("dep_delay").mean().round(1))
+    delays = delays.sort("delay", descending=True)
+    day = flights.filter(pl.col("timestamp").dt.date() == dt.date(2013, 2, 1))
+    return [
+        "Topic 'flights': 4 partitions, 0 records, SIZE, replication 1, in sync",
+        f"Topic 'flights': 4 partitions, {flights.height:,} records, SIZE, replication 1, in sync",
+        f"<Scan of 'flights': {flights.height:,} offsets in 4 partitions; {', '.join(columns)}>",
+        (flights.height, ranges_of(flights["partition"].to_list())),
+        flights.select(columns).head(3),
+        delays.head(5),
+        day.height,
+        flights.filter(pl.col("partition") == 0, pl.col("offset") < 1000)["dep_delay"].max(),
+        Counter(flights["origin"]).most_common(),
+        dict(Counter(flights["carrier"][:1000]).most_common(3)),
+        (True, ["offset", "key"]),
+        f"first {flights.height}\nsecond 0",
+        "Group 'nightly': Empty, 0 members, 4 partitions, 0 records behind",
+        delays.cast({"flights": pl.Int64}).head(3),
+        (day.height, (day["dep_delay"] > 15).sum()),
+        (True, 10_000),
+        (day.height, day["dep_delay"].max()),
+        flights.height,
+    ]
+
+
+def of_data_dir() -> list[object]:
+    """Compute the outputs of the notebook about a data dir from the formula of its readings."""
+    first = int(dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc).timestamp()) - 1_700_000_000
+    late = [[20 + n % 13 / 4 for n in range(first, 10_000) if n % 7 == sensor] for sensor in range(3)]
+    return [
+        10_000,
+        "'1 topic'",
+        (["readings"], ["__cluster_metadata", "__consumer_offsets", "readings"]),
+        "Topic 'readings' in a data dir: 2 partitions, 10,000 records, SIZE",
+        ranges_of([partition_of(f"sensor {n % 7}", 2) for n in range(10_000)]),
+        10_000 - first,
+        [(sensor, len(values), round(fmean(values), 2)) for sensor, values in enumerate(late)],
+        True,
+        "'the rest and 0 later segments are left out'",
+        (True, True),
+        "'read the topics through the broker, or stop it first'",
+    ]
+
+
+def of_tests() -> list[object]:
+    return [
+        "running",
+        "'1 passed'",
+        "what    topic   partition  offset  name          here   there\n"
+        "config  orders                     retention.ms  1000\n"
+        "record  orders  0          1                     99.00",
+    ]
+
+
+# The output of every cell that has one, because a notebook can run and still show wrong results.
+SHOWN = {"tour": of_tour, "replace_your_kafka_container": of_tests, "explore_a_data_dir": of_data_dir}
+
+
+@functools.cache
+def expected(path: Path) -> list[str]:
+    return list(map(str, SHOWN[path.stem]()))
+
+
+def comparable(outputs: list[str]) -> list[str]:
+    """Return the outputs without pictures, and without sizes on disk, which depend on how records were batched."""
+    texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
+    return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
 
 def test_all_notebooks_are_known() -> None:
@@ -53,9 +133,7 @@ def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path)
     book = json.loads(path.read_text())
     assert [cell["cell"] for cell in cells] == [n for n, c in enumerate(book["cells"]) if c["cell_type"] == "code"]
     assert all(len(cell["shown"]) < 3_000 for cell in cells), "a cell shows too much"
-    output = "\n".join(cell["shown"] for cell in cells)
-    missing = [text for text in SHOWN[path.stem] if text not in output]
-    assert not missing, f"{missing} not in:\n{output}"
+    assert comparable([cell["shown"] for cell in cells]) == expected(path)
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
@@ -71,10 +149,8 @@ def test_a_notebook_is_committed_with_its_outputs(path: Path) -> None:
     assert all(cell["metadata"] == {} for cell in book["cells"])
     code = [cell for cell in book["cells"] if cell["cell_type"] == "code"]
     assert [cell["execution_count"] for cell in code] == list(range(1, len(code) + 1)), "make notebooks"
-    shown = json.dumps([cell["outputs"] for cell in code], ensure_ascii=False)
-    # The output is stored as JSON, without surrounding line breaks.
-    missing = [text for text in SHOWN[path.stem] if json.dumps(text.strip(), ensure_ascii=False)[1:-1] not in shown]
-    assert not missing, f"{missing} not shown: make notebooks"
+    stored = [output.get("text") or output["data"]["text/plain"] for cell in code for output in cell["outputs"]]
+    assert comparable(["".join(lines) for lines in stored]) == expected(path), "make notebooks"
     assert "error" not in {output["output_type"] for cell in code for output in cell["outputs"]}
     assert str(Path.home()) not in text
     assert len({cell["id"] for cell in book["cells"]}) == len(book["cells"])
