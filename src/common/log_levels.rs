@@ -179,7 +179,8 @@ impl Levels {
 
     fn all(&self) -> BTreeMap<String, Level> {
         // Filters of spans are no loggers.
-        let directives = self.given.split(',').filter(|part| !part.contains(['[', ']', '{', '}']));
+        let directives =
+            self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
             Some((path, level)) => Some((path.to_owned(), Level::of(level.parse().ok()?))),
             None => match part.trim().parse::<LevelFilter>() {
@@ -245,7 +246,7 @@ mod tests {
     // One test, because `tracing` has one cache for all threads.
     #[test]
     fn loggers_filter_and_name_the_lines() {
-        let levels = Levels::new("WARN,strandline::replica=debug,strandline::broker=info,,x[span]=debug").unwrap();
+        let levels = Levels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
         let written = Arc::new(Written::default());
         let level = |logger: &str| levels.all()[logger].name();
         let named = |name| Some(Level::named(name).unwrap());

@@ -36,8 +36,14 @@ const RESTRICTIONS: &[Restriction] = &[
             &["thread", "sleep_ms"],
             &["tokio", "time"],
         ],
-        // The bindings wait for a person's Ctrl-C in the real world's time, and files have times of their own.
-        files: &["src/common/clock.rs", "src/log/fs/real.rs", "src/security/files.rs", "src/python/"],
+        // The bindings wait for a person's Ctrl-C in the real world's time, and files and log lines have times of their own.
+        files: &[
+            "src/common/log_levels.rs",
+            "src/common/clock.rs",
+            "src/log/fs/real.rs",
+            "src/security/files.rs",
+            "src/python/",
+        ],
         instead: "take `now` as an argument, or wait on a common::clock::Clock",
         open_to_tests: false,
     },
@@ -64,7 +70,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "src/cli/",
             "src/arrow/files/packed.rs",
             "src/security/files.rs",
-            "src/python/access.rs",
+            "src/python/cluster/access.rs",
         ],
         instead: "use the log's FileSystem",
         open_to_tests: true,

@@ -88,6 +88,18 @@ fn unread_responses_cost_little_memory() {
     });
 }
 
+/// Advances the clock until a stop has ended: the broker gives its clients some time to read. A faster clock would reach
+/// the stop's deadline before the logs are closed.
+async fn while_time_passes<T>(clock: &ManualClock, stop: impl Future<Output = T>) -> T {
+    let mut stop = std::pin::pin!(stop);
+    loop {
+        match tokio::time::timeout(Duration::from_millis(250), &mut stop).await {
+            Ok(stopped) => return stopped,
+            Err(_) => clock.advance(Duration::from_secs(1)),
+        };
+    }
+}
+
 #[test]
 fn a_client_that_does_not_read_does_not_delay_the_shutdown() {
     let runtime = Runtime::new().unwrap();
@@ -95,13 +107,7 @@ fn a_client_that_does_not_read_does_not_delay_the_shutdown() {
     let broker = start(&runtime, Some(clock.clone()));
     let mut silent = Wire::connect(broker.address());
     flood(&mut silent, &greedy());
-    let stopping = runtime.spawn(broker.stop());
-    // The broker gives the client some time to read, measured by its clock.
-    while !stopping.is_finished() {
-        clock.advance(Duration::from_secs(1));
-        std::thread::yield_now();
-    }
-    runtime.block_on(stopping).unwrap().unwrap();
+    runtime.block_on(while_time_passes(&clock, broker.stop())).unwrap();
     drop(silent);
 }
 
@@ -124,10 +130,5 @@ fn a_client_that_never_reads_is_closed_after_the_idle_time() {
     assert!(matches!(ended, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{ended}");
     let mut friend = Wire::connect(broker.address());
     friend.call(&ApiVersionsRequest::default(), 3).unwrap();
-    let stopping = runtime.spawn(broker.stop());
-    while !stopping.is_finished() {
-        clock.advance(Duration::from_secs(1));
-        std::thread::yield_now();
-    }
-    runtime.block_on(stopping).unwrap().unwrap();
+    runtime.block_on(while_time_passes(&clock, broker.stop())).unwrap();
 }

@@ -172,8 +172,17 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
     let [(index, name)] = &files[..] else {
         return Err(several(files.iter().map(|(_, name)| name.as_str()).collect()));
     };
-    archive.by_index(*index).map_err(unreadable)?;
+    let method = archive.by_index(*index).map_err(unreadable)?.compression();
+    if !zip::SUPPORTED_COMPRESSION_METHODS.contains(&method) {
+        return Err(format!("it is a zip archive with compression method {}: unpack it first", number(method)));
+    }
     Ok((*index, name.clone()))
+}
+
+/// Returns the number of a compression method in the specification.
+#[allow(deprecated)]
+fn number(method: zip::CompressionMethod) -> u16 {
+    method.to_u16()
 }
 
 /// Returns the sentence about a zip archive that cannot be read.
@@ -181,9 +190,6 @@ fn unreadable(error: ZipError) -> String {
     match error {
         ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => {
             "it is a zip archive with a password: unpack it first".to_owned()
-        }
-        ZipError::CompressionMethodNotSupported(method) => {
-            format!("it is a zip archive with compression method {method}: unpack it first")
         }
         error => format!("it is a damaged or incomplete zip archive: {error}"),
     }

@@ -145,24 +145,3 @@ async fn a_search_by_time_waits_once_for_all_its_partitions() {
     let found = soon(world.list_offsets(&topics, NOW, 100)).await;
     assert_eq!(found[999..], [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
 }
-
-#[tokio::test]
-async fn a_broker_ends_while_the_store_holds_up_a_table() {
-    for (file, is_killed) in [(".parquet", true), (".parquet", false), (".avro", false), (".metadata.json", false)] {
-        let mut world = World::new().await;
-        world.create_with("table", &[("iceberg.mode", "key_value")]).await;
-        world.append("table", NOW).await;
-        let (requested, mut requests) = mpsc::unbounded_channel();
-        world.store.set(move |_, path| match path.as_ref().ends_with(file) {
-            true => requested.send(()).map_or(Fate::Refused, |()| Fate::Hangs),
-            false => Fate::Works,
-        });
-        world.clock.advance(Duration::from_secs(61));
-        soon(requests.recv()).await;
-        let broker = world.broker.take().unwrap();
-        match is_killed {
-            true => soon(broker.kill()).await,
-            false => soon(broker.stop(false)).await.unwrap(),
-        }
-    }
-}

@@ -1,0 +1,79 @@
+//! Tables in a running broker, whose store fails on purpose.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::memory::InMemory;
+use strandline_broker::{Broker, BrokerOptions, Listener};
+use strandline_common::clock::{Clock, ManualClock, SystemClock};
+use strandline_common::metrics::Metrics;
+use strandline_common::transport::Tcp;
+use strandline_config::Values;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_protocol::encode_request;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use strandline_record::{BatchBuilder, BatchOptions};
+use strandline_store::Store;
+use strandline_store::faulty::{Fate, FaultyStore};
+use tokio::sync::mpsc;
+
+/// Returns the result of work that must not wait for the store.
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    let clock = SystemClock::shared();
+    tokio::select! {
+        result = work => result,
+        () = clock.sleep(Duration::from_secs(20)) => panic!("it waits for the store"),
+    }
+}
+
+/// Starts a broker with one record in a topic that is a table.
+async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Broker> {
+    let options = BrokerOptions {
+        properties: Arc::new(Values::broker([("log.dirs", "/data"), ("object.store.url", "memory://")]).unwrap().0),
+        clock: clock.clone(),
+        socket_clock: SystemClock::shared(),
+        transport: Tcp::shared(),
+        metrics: Metrics::default(),
+        file_system: Arc::new(MemoryFs::new()),
+        durable: false,
+        cluster_id: None,
+        controller_listener: None,
+        voters: Vec::new(),
+        tables: Some(crate::PROVIDER),
+        object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), "faulty")),
+    };
+    let broker = Broker::open(options).await.unwrap();
+    let endpoint = BrokerEndpoint { name: "PLAINTEXT".into(), host: "h".into(), port: 9092, security_protocol: 0 };
+    broker.join(vec![endpoint]).await.unwrap();
+    let configs = vec![CreatableTopicConfig { name: "iceberg.mode".into(), value: Some("key_value".into()) }];
+    let topic =
+        CreatableTopic { name: "t".into(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() };
+    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
+    let connection = broker.connect((Ipv4Addr::LOCALHOST, 1).into(), Listener::Client, "PLAINTEXT".into());
+    broker.handle(&connection, encode_request(&request, 7, 1, None).unwrap().into_bytes().slice(4..)).await;
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder.append(clock.now(), None, Some(b"value"), std::iter::empty());
+    broker.open_partition("t", 0).await.unwrap().append(builder.build().unwrap(), clock.now()).unwrap();
+    broker
+}
+
+#[tokio::test]
+async fn a_broker_ends_while_the_store_holds_up_a_table() {
+    for (file, is_killed) in [(".parquet", true), (".parquet", false), (".avro", false), (".metadata.json", false)] {
+        let (clock, store) = (ManualClock::new(1_700_000_000_000), FaultyStore::over(Arc::new(InMemory::new())));
+        let broker = with_a_table(&clock, &store).await;
+        let (requested, mut requests) = mpsc::unbounded_channel();
+        store.set(move |_, path| match path.as_ref().ends_with(file) {
+            true => requested.send(()).map_or(Fate::Refused, |()| Fate::Hangs),
+            false => Fate::Works,
+        });
+        clock.advance(Duration::from_secs(61));
+        soon(requests.recv()).await;
+        match is_killed {
+            true => soon(broker.kill()).await,
+            false => soon(broker.stop(false)).await.unwrap(),
+        }
+    }
+}
