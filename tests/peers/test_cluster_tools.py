@@ -307,6 +307,7 @@ def test_partitions_are_reassigned(play: Callable[[Scenario], None]) -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_reassignment_is_throttled(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         topic = "throttled"
@@ -369,6 +370,7 @@ def test_a_reassignment_is_throttled(play: Callable[[Scenario], None]) -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_an_unclean_leader_is_elected(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("unclean", "ab")
@@ -430,6 +432,7 @@ def test_configs_and_versions_of_brokers_are_described(play: Callable[[Scenario]
     play(scenario)
 
 
+@pytest.mark.long
 def test_replicas_are_verified(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("same", "abc", "bca")

@@ -117,6 +117,7 @@ print(memory("VmHWM:") - before, rows)
 """
 
 
+@pytest.mark.long
 def test_readers_of_old_records_need_bounded_memory_and_disk(s3: Seaweed, tmp_path: Path) -> None:
     url, count, cache = "s3://bucket/large", 600, 40 << 20
     settings = {

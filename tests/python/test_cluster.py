@@ -134,6 +134,7 @@ def test_a_producer_keeps_its_cluster_alive() -> None:
     producer.close()
 
 
+@pytest.mark.long
 def test_fifty_clusters_leave_nothing_behind() -> None:
     def live() -> None:
         with sl.Cluster() as cluster:
