@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use clap::Args;
 use serde_json::json;
 use strandline_client::admin::Admin;
+use strandline_client::admin::configs::Resource;
 use strandline_client::admin::topics::NewTopic;
 use strandline_client::offsets::LATEST;
 use strandline_common::ids::TopicPartition;
@@ -47,6 +48,41 @@ pub(super) fn store_options(given: &[String]) -> Result<Options, Failure> {
     pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
 }
 
+/// Returns the limits of retention that a new topic gets from a broker; `None` if they cannot be read.
+async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>> {
+    let broker = admin.describe_cluster().await.ok()?.brokers.first()?.id;
+    let (_, configs) = admin.describe_configs(&[Resource::Broker(Some(broker))], false).await.ok()?.pop()?;
+    let configs = configs.ok()?;
+    let number = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_ref()?.parse::<i64>().ok();
+    let units = [("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];
+    let ms = units.into_iter().find_map(|(name, unit)| Some(number(name)?.saturating_mul(unit)))?;
+    Some([(key::RETENTION_MS.name(), ms), (key::RETENTION_BYTES.name(), number("log.retention.bytes")?)].into())
+}
+
+/// Sets the limits that a topic had from its brokers, unless the new defaults keep as much. Returns a sentence for each.
+fn keep_retention(new: &mut NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&str, i64>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
+        let known = topic.info.retention.get(name).copied();
+        let limit = known.unwrap_or(-1);
+        let is_kept = defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
+        if is_kept || new.configs.contains_key(name) {
+            continue;
+        }
+        new.configs.insert(name.to_owned(), limit.to_string());
+        let cause = match known {
+            Some(_) => "it had that from its brokers",
+            None => "the store lacks the default of its brokers",
+        };
+        notes.push(format!(
+            "topic {} now has {name}={limit}, so that no record is deleted earlier: {cause}. Delete this config to use \
+             the default of the new brokers",
+            new.name
+        ));
+    }
+    notes
+}
+
 #[derive(Debug, Args)]
 pub(super) struct Restore {
     /// The topics [default: all in the store]
@@ -66,17 +102,22 @@ impl Restore {
         let stored = self.args.list(&self.store).await?;
         let names = if self.names.is_empty() { stored.topics.keys().cloned().collect() } else { self.names.clone() };
         let (mut topics, mut found) = (Vec::new(), BTreeMap::new());
+        let (defaults, mut notes) = (default_retention(admin).await.unwrap_or_default(), BTreeMap::new());
         for name in names {
             let Some(topic) = stored.topic(&name).await? else {
                 let known = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
                 return Err(Failure::Sentence(format!("topic {name}: the store has {known}")));
             };
-            topics.push(self.new_topic(&name, &topic));
+            topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+            let mut new = self.new_topic(&name, &topic);
+            notes.insert(name.clone(), keep_retention(&mut new, &topic, &defaults));
+            topics.push(new);
             found.insert(name, topic);
         }
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
         let mut restored = HashMap::new();
         let done = each(admin.create_topics(&topics, false).await?, |name, _| {
+            notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
             let indexes = found.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
             restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
             for (partition, state) in found.get(&name).into_iter().flat_map(|topic| &topic.partitions) {

@@ -157,6 +157,7 @@ impl ScanTopic {
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
                 });
                 let (files, topic) = stored?;
+                topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
                 let source =
                     StoreSource::new(files, connector.runtime.clone(), &self.topic, topic.topic_id, topic.partitions);
                 self.write(Arc::new(source), options, schemas)

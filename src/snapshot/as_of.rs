@@ -7,7 +7,6 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::LogReader;
 use strandline_log::as_of::AsOfError;
 use strandline_log::fs::SharedFs;
-use strandline_metadata::ResourceType;
 use strandline_record::{Batch, EndTxnMarker, batches};
 
 use super::assemble::{Assembled, CopyError, open_log};
@@ -158,12 +157,9 @@ impl Assembled {
         start: Offset,
         cut: Offset,
     ) -> Result<Option<&'static str>, AsOfError> {
-        let default = || self.image.configs(ResourceType::Broker, "")?.get("log.cleanup.policy").map(String::as_str);
-        let policy = self.image.topic_config(&id.topic, "cleanup.policy").or_else(default);
-        let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
-        // A snapshot that was read through the protocol does not know how far compaction had come.
-        let has_passed =
-            self.cleaned.get(id).map_or(is_compacted && cut < reader.log_end_offset(), |to| *to > cut && *to > start);
+        // A snapshot that was read through the protocol does not know how far compaction had come. The policy
+        // may have changed since, so only the gaps show it.
+        let has_passed = self.cleaned.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
         if has_passed && has_gaps(reader, start, cut)? {
             return Ok(Some("compaction has removed the values of keys that were written again later"));
         }

@@ -140,7 +140,10 @@ impl Names {
         if let Some(value) = value {
             let masked = json::replace(value, &fields, &|text| pseudonym(&self.secret, text), &mut seen.found);
             content.value = Some(masked.map_err(|error| {
-                format!("the value is not JSON ({error}), so its fields cannot be masked: use a function")
+                format!(
+                    "the value is not JSON ({error}), so its fields cannot be masked: use a function in Python, or \
+                     leave the topic out with --topics"
+                )
             })?);
         }
         for (index, name) in self.names.iter().enumerate() {

@@ -47,6 +47,10 @@ pub struct TopicInfo {
     pub replicas: i32,
     /// The explicit configs.
     pub configs: BTreeMap<String, String>,
+    /// `retention.ms` and `retention.bytes` as they applied, also from defaults of the brokers; -1 for no limit. States of
+    /// earlier releases lack them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retention: BTreeMap<String, i64>,
 }
 
 /// The life of a partition that another life continues.

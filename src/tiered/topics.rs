@@ -4,13 +4,16 @@
 //! |---|---|
 //! | several topics of one name in one cluster | the highest generation: the one that wrote its first state last |
 //! | a cluster and its forks | the cluster |
-//! | a cluster and one that was restored from it | the restored one, if the first has written nothing since |
+//! | a cluster and one that was restored from it | the restored one, if the first has written nothing since its start |
+//! | the same, but the restored one has not uploaded all shared records | the cluster whose id is given |
+//! | the same, but only the first has records after the shared ones | the cluster whose id is given |
+//! | the same, and both have such records | the restored one, with a warning |
 //! | anything else | the cluster whose id is given |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{Offset, Uuid};
 use strandline_log::fs::{Entry, FileSystem};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_store::{self as store, Options, Store};
@@ -38,7 +41,7 @@ pub enum TopicsError {
     #[error("{0} has no remote segments of topics")]
     Empty(String),
     /// The store has several clusters, or not this one.
-    #[error("{url} has segments of these clusters: {}; name one of them by its id", .known.join(", "))]
+    #[error("{url} has segments of these clusters: {}; name one of them by its id, with --cluster-id or cluster_id=", .known.join(", "))]
     Cluster {
         /// The URL of the store.
         url: String,
@@ -66,6 +69,8 @@ pub struct StoredTopic {
     pub info: TopicInfo,
     /// The newest state of each partition.
     pub partitions: BTreeMap<i32, RemoteState>,
+    /// A sentence for each origin that has records which this life lacks.
+    pub notes: Vec<String>,
 }
 
 /// A life of a topic with the newest state of each partition.
@@ -86,6 +91,35 @@ impl Life {
             is_continued_by(&folder, self.states.get(index).map(|(number, _)| *number), state)
         })
     }
+}
+
+/// Returns the offset up to which a life has uploaded or deleted the records of a partition.
+fn reach(state: &RemoteState) -> Offset {
+    state.end().unwrap_or(0).max(state.log_start)
+}
+
+/// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
+/// only the origin has in the store, and whether the restored life can be taken all the same.
+fn passed_over(
+    own: &BTreeMap<i32, RemoteState>,
+    origin: &Life,
+    shared: &BTreeMap<i32, Offset>,
+) -> Option<(String, bool)> {
+    let (topic, mut later) = (&origin.name.topic, None);
+    for (index, (_, state)) in &origin.states {
+        let Some(end) = state.end() else { continue };
+        let parted = shared.get(index).copied().unwrap_or(Offset::MAX);
+        let (from, to) = (own.get(index).map_or(0, reach).max(state.log_start), end.min(parted));
+        if from < to {
+            let last = to - 1;
+            return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
+        }
+        if end > parted && later.is_none() {
+            later = Some(format!("lacks the origin's offsets {parted} to {} of {topic}-{index}", end - 1));
+        }
+    }
+    let has_gone_on = own.iter().any(|(index, state)| shared.get(index).is_some_and(|parted| reach(state) > *parted));
+    later.map(|later| (later, has_gone_on))
 }
 
 /// Returns the largest timestamp of a partition.
@@ -245,12 +279,52 @@ impl StoredTopics {
                 return Err(TopicsError::Cluster { url: self.files.url(), known: known.collect() });
             }
         };
+        let partitions = self.files.with_inherited(&life.states).await.map_err(failed)?;
+        let notes = self.check_origins(life, &partitions, &lives)?;
         let latest = life.each().max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
         Ok(Some(StoredTopic {
             cluster_id: life.name.cluster_id.clone(),
             topic_id: life.name.topic_id,
             info: latest.map(|state| state.topic.clone()).unwrap_or_default(),
-            partitions: self.files.with_inherited(&life.states).await.map_err(failed)?,
+            partitions,
+            notes,
         }))
+    }
+
+    /// Checks that a life does not hide records of its origins in other clusters. Returns the warnings.
+    fn check_origins(
+        &self,
+        life: &Life,
+        partitions: &BTreeMap<i32, RemoteState>,
+        lives: &[Life],
+    ) -> Result<Vec<String>, TopicsError> {
+        let (own, mut later) = (&life.name.cluster_id, life);
+        let (mut shared, mut notes) = (BTreeMap::new(), Vec::new());
+        // Only a damaged store has a cycle.
+        for _ in 0..lives.len() {
+            let Some(origin) = lives.iter().find(|origin| origin.is_continued_by(later)) else { break };
+            for (index, (_, state)) in &later.states {
+                if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
+                    shared.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
+                }
+            }
+            later = origin;
+            let other = &origin.name.cluster_id;
+            let Some((lack, is_taken)) = passed_over(partitions, origin, &shared).filter(|_| other != own) else {
+                continue;
+            };
+            let restored = format!("{own} (restored from {other})");
+            if !is_taken {
+                let known = vec![other.clone(), format!("{restored}, which {lack}")];
+                return Err(TopicsError::Cluster { url: self.files.url(), known });
+            }
+            let note = format!(
+                "cluster {restored} is taken, which {lack} and has its own records: for those of the origin, name \
+                 {other} with --cluster-id or cluster_id="
+            );
+            tracing::warn!("{note}");
+            notes.push(note);
+        }
+        Ok(notes)
     }
 }

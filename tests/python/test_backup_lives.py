@@ -207,3 +207,65 @@ def test_a_topic_that_only_a_fork_has_needs_its_id(origin: sl.Cluster, store: Pa
             failed = run("topics", "restore", "--store", store, "-b", origin.bootstrap_servers, name, check=False)
             assert f"{cluster_id(fork)} (a fork of {cluster_id(origin)})" in failed.stderr
         assert sl.open_log(store, cluster_id(fork)).topic("t").record_count == 1
+
+
+def test_a_restored_cluster_that_has_not_uploaded_does_not_hide_its_origin(
+    origin: sl.Cluster, tmp_path: Path, store: Path
+) -> None:
+    origin.create_topic("t", config=TIERED)
+    send(origin, "a", "b")
+    origin.admin().alter_configs(topic="t", set={"remote.log.copy.disable": True, "local.retention.ms": -2})
+    origin.snapshot(tmp_path / "backup")
+    with sl.Cluster(tmp_path / "new", from_snapshot=tmp_path / "backup", **settings(store)) as restored:
+        tier(restored)
+        with pytest.raises(ValueError, match=r"has not uploaded the offsets 0 to 1 of t-0; .*--cluster-id"):
+            sl.open_log(store).topic("t")
+        assert sl.open_log(store, cluster_id(origin)).topic("t").record_count == 2
+        restored.admin().alter_configs(topic="t", set={"remote.log.copy.disable": False, "local.retention.ms": 60_000})
+        tier(restored)
+        assert sl.open_log(store).topic("t").record_count == 2
+
+
+def test_a_trial_restore_does_not_hide_later_records_of_its_origin(
+    origin: sl.Cluster, tmp_path: Path, store: Path
+) -> None:
+    origin.create_topic("t", config=TIERED)
+    send(origin, "a")
+    origin.snapshot(tmp_path / "backup")
+    send(origin, "b", "c")
+    with sl.Cluster(tmp_path / "new", from_snapshot=tmp_path / "backup", **settings(store)) as trial:
+        tier(trial)
+        with pytest.raises(ValueError, match=r"lacks the origin's offsets 1 to 2 of t-0; .*--cluster-id"):
+            sl.open_log(store).topic("t")
+        send(trial, "own")
+        notes = run("scan", "t", "--data-dir", store).stderr
+        assert notes.count(f"name {cluster_id(origin)} with --cluster-id") == 1
+
+
+def test_a_topic_from_the_store_keeps_the_retention_of_its_brokers(origin: sl.Cluster, store: Path) -> None:
+    origin.admin().alter_configs(all_brokers=True, set={"log.retention.ms": -1})
+    origin.create_topic("t", config={"remote.storage.enable": True, "local.retention.ms": 60_000})
+    sent = send(origin, "a")
+    with sl.Cluster(log_retention_ms=120_000, **settings(store)) as new:
+        notes = run("topics", "restore", "--store", store, "-b", new.bootstrap_servers).stderr
+        assert "topic t now has retention.ms=-1" in notes
+        assert "retention.bytes" not in notes
+        tier(new)
+        tier(new)
+        assert records(new) == sent
+
+
+def test_compaction_under_an_earlier_policy_is_named(origin: sl.Cluster, tmp_path: Path) -> None:
+    compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01, "segment.ms": 60_000}
+    origin.create_topic("t", config=compacted)
+    origin.create_topic("whole")
+    send(origin, "a", topic="whole")
+    send(origin, "a")
+    moment = origin.clock.timestamp
+    for topic in ("t", "t", "whole"):
+        send(origin, "later", topic=topic)
+    origin.admin().alter_configs(topic="t", set={"cleanup.policy": "delete"})
+    snapshot(origin, tmp_path / "backup", through_protocol=True)
+    notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
+    assert "topic t may lack records of that time: compaction" in notes
+    assert "topic whole" not in notes

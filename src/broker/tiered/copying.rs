@@ -229,6 +229,13 @@ impl RemoteSegments {
         stored_end: Option<Offset>,
         now: Timestamp,
     ) -> Option<Result<Local, StorageError>> {
+        let (retention_ms, retention_bytes, delete) =
+            partition.with_log(|log| (log.config().retention_ms, log.config().retention_bytes, log.config().delete));
+        let limits = [
+            (topic_key::RETENTION_MS.name(), retention_ms),
+            (topic_key::RETENTION_BYTES.name(), retention_bytes.and_then(|bytes| i64::try_from(bytes).ok())),
+        ];
+        let retention = limits.map(|(name, limit)| (name.to_owned(), limit.filter(|_| delete).unwrap_or(-1)));
         let topic = self.metadata.read(|image| {
             let topic = &partition.id().topic;
             let known = image.topic(topic);
@@ -243,6 +250,7 @@ impl RemoteSegments {
                     .and_then(|known| known.partitions.first())
                     .map_or(1, |first| i32::try_from(first.replicas.len()).unwrap_or(1)),
                 configs,
+                retention: retention.into(),
             }
         });
         let partition = partition.clone();
