@@ -23,7 +23,8 @@ one test, a class or a module; its values are added to the options. Tests whose 
 `seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
 With `clock="manual"` a test has its own cluster and controls its time: `kafka_cluster.clock.advance("7d")`.
 
-After each test the faults that it has left are ended, and brokers that are down are started again.
+After each test the faults that it has left are ended, and brokers that are down are started again. If it has closed
+`kafka_cluster`, the next test gets a new one, and the fixtures that depend on it are set up again.
 
 Under pytest-xdist each worker has its own clusters, and a seed is called once for all workers. When a test fails, its
 report has a section with the last records of its topics.
@@ -37,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from strandline import Cluster, Consumer, Producer
     from strandline.testing import Clusters, ClusterSpec, KafkaTopic, TopicFactory
@@ -51,6 +52,8 @@ class _Run:
         # The topics that existed before the current test.
         self.before: set[str] = set()
         self.factories: dict[str, TopicFactory] = {}
+        # The spec of the cluster that pytest keeps as `kafka_cluster`, and what makes pytest forget it.
+        self.kept: tuple[ClusterSpec, Callable[[], None]] | None = None
 
 
 _RUN = pytest.StashKey[_Run]()
@@ -91,8 +94,12 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Note which topics existed before this test."""
+    """Forget a cluster that a test has closed, and note which topics existed before this test."""
     run = item.config.stash.get(_RUN, None)
+    if run and run.kept and _uses_kafka(item):
+        spec, forget = run.kept
+        if run.clusters.running(spec) is None:
+            forget()
     cluster = run and _uses_kafka(item) and run.clusters.running(_spec(item))
     if run:
         run.before = set(cluster.admin().list_topics()) if cluster else set()
@@ -149,7 +156,12 @@ def kafka_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[
         with _kafka_run.clusters.copy(spec) as copy:
             yield copy
         return
-    yield _kafka_run.clusters.get(spec)
+    cluster = _kafka_run.clusters.get(spec)
+    # pytest has no public way to end a fixture early.
+    own: Any = request
+    _kafka_run.kept = spec, lambda: own._fixturedef.finish(own)
+    yield cluster
+    _kafka_run.kept = None
     # Other clusters are kept for later tests.
     if spec.clock == "manual":
         _kafka_run.clusters.stop(spec)

@@ -42,6 +42,11 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     return scan.within([(partition, starts[partition], end) for partition, _, end in ranges if partition in starts])
 
 
+def pinned(scan: NativeScan) -> NativeScan:
+    """Return the same rows, without the offsets after the limit: a filter then cannot bring in later rows."""
+    return scan if scan.most is None else scan.within(_without_limit(scan))
+
+
 def _without_limit(scan: NativeScan) -> list[_Range]:
     """Return the offsets that have the rows of a scan, and none after its limit."""
     left = scan.most

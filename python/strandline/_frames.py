@@ -11,6 +11,7 @@ import enum
 import json
 import numbers
 import sys
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
@@ -48,7 +49,7 @@ def exported(
         named = [*whole, *filter(None, [timestamp])]
         table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json)
     else:
-        table, json_columns = _of_frame(data, whole, timestamp, keys)
+        table, json_columns = _of_frame(data, whole, timestamp, keys, is_json)
     if is_json:
         return table, json_columns
     for name in json_columns:
@@ -80,6 +81,8 @@ def _of_rows(
         kinds = {_group(type(cell)) for cell in cells if cell is not None}
         # pyarrow adds fields to nested dicts, and converts integers beside floats.
         is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)
+        if is_json and name not in whole and _loses_time(cells):
+            is_exact = False
         if is_exact or (not is_json and (len(kinds) == 1 or kinds == {numbers.Integral, numbers.Real})):
             with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                 columns[name] = pa.array(cells, from_pandas=True)
@@ -89,7 +92,28 @@ def _of_rows(
             continue
         columns[name] = pa.array(_texts(cells, (cell is None for cell in cells), name), pa.string())
         json_columns.append(name)
+    if not columns:
+        # A table without columns keeps its number of rows.
+        return pa.table({"row": pa.nulls(len(rows))}).select([]), []
     return pa.table(columns), json_columns
+
+
+def _loses_time(cells: Iterable[object]) -> bool:
+    """Return whether pyarrow would drop nanoseconds or a zone of these objects, or add a zone."""
+    times = dt.datetime | dt.time | dt.timedelta
+    have_zone = set()
+    for cell in cells:
+        if not isinstance(cell, times):
+            # Cells of several kinds do not go through pyarrow.
+            if isinstance(cell, str | int):
+                return False
+        elif type(cell).__name__ != "NaTType":
+            has_zone = getattr(cell, "tzinfo", None) is not None
+            have_zone.add(has_zone)
+            nanos = getattr(cell, "nanosecond", 0) or getattr(cell, "nanoseconds", 0)
+            if nanos or (has_zone and isinstance(cell, dt.time)):
+                return True
+    return len(have_zone) > 1
 
 
 def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
@@ -106,20 +130,30 @@ def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
 
 
 def _check_key(series: pandas.Series, name: str) -> None:
-    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes."""
+    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes.
+
+    After `dropna` or `fillna` they cannot be told from real floats, so that is a warning.
+    """
     import numpy as np
 
     if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
         return
     present = series.dropna()
-    if 0 < len(present) < len(series) and (present % 1 == 0).all():
-        raise ValueError(
-            f"key: column {name!r} is {series.dtype} with whole numbers and a null, so pandas probably made floats of "
-            f"integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or 'Float64' for float keys"
-        )
+    if not len(present) or not (present % 1 == 0).all():
+        return
+    found = f"key: column {name!r} is {series.dtype} with whole numbers"
+    advice = (
+        f"so pandas probably made floats of integers: write frame.astype({{{name!r}: 'Int64'}}) for integer keys, or "
+        "'Float64' for float keys"
+    )
+    if len(present) < len(series):
+        raise ValueError(f"{found} and a null, {advice}")
+    warnings.warn(f"{found}, {advice}", stacklevel=4)
 
 
-def _of_frame(data: object, whole: list[str], timestamp: str | None, keys: list[str]) -> tuple[object, list[str]]:
+def _of_frame(
+    data: object, whole: list[str], timestamp: str | None, keys: list[str], is_json: bool
+) -> tuple[object, list[str]]:
     pandas, polars = sys.modules.get("pandas"), sys.modules.get("polars")
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for at, name in enumerate(data.columns):
@@ -127,7 +161,7 @@ def _of_frame(data: object, whole: list[str], timestamp: str | None, keys: list[
                 _check_key(data.iloc[:, at], str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
-            return _of_pandas(data, whole, timestamp)
+            return _of_pandas(data, whole, timestamp, is_json)
     elif polars is not None and isinstance(data, polars.DataFrame):
         return _of_polars(data, whole)
     elif polars is not None and isinstance(data, polars.LazyFrame):
@@ -137,7 +171,9 @@ def _of_frame(data: object, whole: list[str], timestamp: str | None, keys: list[
     return data, []
 
 
-def _of_pandas(frame: pandas.DataFrame, whole: list[str], timestamp: str | None) -> tuple[pyarrow.Table, list[str]]:
+def _of_pandas(
+    frame: pandas.DataFrame, whole: list[str], timestamp: str | None, for_json: bool
+) -> tuple[pyarrow.Table, list[str]]:
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
@@ -159,7 +195,10 @@ def _of_pandas(frame: pandas.DataFrame, whole: list[str], timestamp: str | None)
     json_columns = []
     for at, series in special.items():
         name = names[at]
-        columns[at], is_json = _column(series, name, name in whole, name == timestamp)
+        if for_json and series.dtype == object and name not in (*whole, timestamp) and _loses_time(series):
+            columns[at], is_json = pa.array(_texts(series, series.isna(), name), pa.string()), True
+        else:
+            columns[at], is_json = _column(series, name, name in whole, name == timestamp)
         json_columns += [name] if is_json else []
     return pa.table([columns[at] for at in range(len(names))], names), json_columns
 
@@ -325,9 +364,8 @@ def written(value: object) -> str:
             utc = value if value.tzinfo is None else value.astimezone(dt.timezone.utc)
             return f'"{utc.isoformat().replace("+00:00", "Z")}"'
         case dt.timedelta():
-            micros, sign = abs(value) // dt.timedelta(microseconds=1), "-" if value < dt.timedelta() else ""
-            seconds = f"{Decimal(micros).scaleb(-6):f}".rstrip("0").rstrip(".")
-            return f'"{sign}PT{seconds or 0}S"'
+            micros = (value.days * 86_400 + value.seconds) * 10**6 + value.microseconds
+            return _duration(micros * 1000 + getattr(value, "nanoseconds", 0))
         case UUID() | dt.date() | dt.time():
             return f'"{value}"' if isinstance(value, UUID) else f'"{value.isoformat()}"'
         case Mapping():
@@ -336,6 +374,12 @@ def written(value: object) -> str:
         case list() | tuple() | set() | frozenset():
             return f"[{','.join(map(written, value))}]"
     return _of_library(value)
+
+
+def _duration(nanos: int) -> str:
+    seconds, rest = divmod(abs(nanos), 10**9)
+    digits = f"{seconds}.{rest:09}".rstrip("0").rstrip(".")
+    return f'"{"-" if nanos < 0 else ""}PT{digits}S"'
 
 
 def _name(key: object) -> str:
@@ -351,7 +395,14 @@ def _of_library(value: object) -> str:
             # Its own digits: as a double, 1.1 of 32 bits has more.
             return written(Decimal(str(known)))
         if kind.__name__ in ("datetime64", "timedelta64"):
-            return written(known.astype(f"{kind.__name__}[us]").item())
+            micros = known.astype(f"{kind.__name__}[us]")
+            if micros.item() is None or micros == known:
+                return written(micros.item())
+            nanos = known.astype(f"{kind.__name__}[ns]")
+            return f'"{nanos}"' if kind.__name__ == "datetime64" else _duration(nanos.item())
+        if known.dtype.kind in "mM":
+            # As a list, nanoseconds would be integers.
+            return written(list(known) if known.shape else known[()])
         if known.dtype.kind != "c":
             return written(known.tolist())
     if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):

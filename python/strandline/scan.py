@@ -417,7 +417,7 @@ class Scan:
             For each partition the first offset, and the one after the last; also `ranges` after a trip through JSON.
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
-        return Scan(self._native.within(offsets))
+        return Scan(_ends.pinned(self._native).within(offsets))
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:
         """Return the same scan without the records before a time.
@@ -427,7 +427,7 @@ class Scan:
         timestamp : int, datetime, date or str
             As in `Producer.send`: an integer is milliseconds since 1970.
         """
-        return Scan(self._native.since(timestamp))
+        return Scan(_ends.pinned(self._native).since(timestamp))
 
     def splits(self, count: int) -> list[Scan]:
         """Split the scan into scans with about the same number of offsets.

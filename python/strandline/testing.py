@@ -117,6 +117,14 @@ class ClusterSpec:
         )
 
 
+def _is_open(cluster: Cluster) -> bool:
+    try:
+        cluster.admin()
+    except ClosedError:
+        return False
+    return True
+
+
 class Clusters:
     """The clusters of one test run: each is started on first use, and `close()` stops all.
 
@@ -132,14 +140,14 @@ class Clusters:
         self._shared = shared
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
-        """Return the cluster of a spec, or `None` if it was not started.
+        """Return the cluster of a spec, or `None` if it was not started or is closed.
 
         Parameters
         ----------
         spec : ClusterSpec
             The configuration of the cluster.
         """
-        return next((cluster for known, cluster in self._running if known == spec), None)
+        return next((cluster for known, cluster in self._running if known == spec and _is_open(cluster)), None)
 
     def get(self, spec: ClusterSpec) -> Cluster:
         """Return the cluster of a spec, and start it if necessary.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyTypeError, PyUserWarning};
 use pyo3::prelude::*;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
@@ -17,6 +17,9 @@ use strandline::common::ids::{NodeId, Timestamp};
 
 use crate::runtime::errors;
 use crate::runtime::tokens::is_provider;
+
+/// The seconds since 1970 that look like a time: from 2001 to 2103.
+pub(crate) const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;
 
 /// Returns the resource whose configs the arguments name.
 pub(crate) fn config_resource(
@@ -101,7 +104,23 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
         )));
     }
     let view = PyMemoryView::from(value).map_err(|_| refused())?;
+    // The names of the fields of a struct are between colons.
+    if view.getattr("format")?.extract::<String>()?.split(':').step_by(2).any(|types| types.contains('O')) {
+        return Err(PyTypeError::new_err(format!(
+            "{what} is an array of Python objects, whose bytes are only their addresses: send its items one by one, or \
+             json.dumps(array.tolist())"
+        )));
+    }
+    if matches!(value.get_type().name()?.to_str()?, "datetime64" | "timedelta64") {
+        warn(value.py(), c"a time of numpy is sent as 8 bytes without its unit: write str(time), or time.tobytes()")?;
+    }
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
+}
+
+/// Warns with a text that has no value in it, so that Python shows it once for a loop.
+#[cold]
+fn warn(py: Python<'_>, text: &std::ffi::CStr) -> PyResult<()> {
+    PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1)
 }
 
 /// Creates an object that the garbage collector does not track. With a hundred thousand deliveries it would visit each
@@ -203,10 +222,10 @@ pub(crate) fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
 /// | `date` | its first moment in UTC |
 /// | text in ISO 8601 | that moment; in UTC if it names no zone |
 ///
-/// Fractions of a millisecond are cut off.
+/// Fractions of a millisecond are cut off. A number that looks like seconds, or text that looks like a date, warns.
 pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
-        return value.extract();
+        return millis(value.py(), value.extract()?);
     }
     let value = &plain(value)?;
     let py = value.py();
@@ -219,7 +238,14 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         ))
     };
     let moment = if let Ok(text) = value.cast::<PyString>() {
-        if let Some(moment) = datetime::parse(text.to_str()?) {
+        let digits = text.to_str()?;
+        if let Ok(number) = digits.parse() {
+            if digits.len() == 8 && (19_000_101..21_000_101).contains(&number) {
+                warn(py, c"a timestamp of 8 digits is read as milliseconds, in 1970: write a date as '2023-11-14'")?;
+            }
+            return millis(py, number);
+        }
+        if let Some(moment) = datetime::parse(digits) {
             return Ok(moment);
         }
         // Python accepts more forms of ISO 8601, such as weeks.
@@ -233,7 +259,7 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
             value.call_method1("astype", ("datetime64[ms]",))?.call_method1("astype", ("int64",))?.extract()?;
         return if millis == Timestamp::MIN { Err(refused()) } else { Ok(millis) };
     } else if !value.is_instance_of::<PyBool>() && value.hasattr("__index__")? {
-        return value.extract();
+        return millis(py, value.extract()?);
     } else {
         return Err(refused());
     };
@@ -248,6 +274,18 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
     since.floor_div(millisecond)?.extract().map_err(|_| refused())
+}
+
+/// Returns a number of milliseconds, with a warning if it looks like seconds.
+#[inline]
+fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
+    if SECONDS.contains(&number) {
+        warn(
+            py,
+            c"a timestamp of 10 digits is read as milliseconds, in 1970: multiply seconds by 1000, or pass a datetime",
+        )?;
+    }
+    Ok(number)
 }
 
 /// Returns a timestamp as a `datetime` in UTC; `None` for -1, which means that there is no timestamp.

@@ -8,8 +8,9 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
 
-use strandline::arrow::Scan;
 use strandline::arrow::scan::Position;
+use strandline::arrow::source::SharedSource;
+use strandline::arrow::{Scan, ScanError, ScanOptions};
 use strandline::common::clock::SystemClock;
 use strandline::common::ids::Offset;
 
@@ -17,8 +18,6 @@ use crate::runtime::{convert, errors};
 use crate::tables::origin::Origin;
 use crate::{runtime, source};
 
-/// The seconds since 1970 that look like a time: from 2001 to 2103.
-const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;
 /// Text of digits is a time from this number of milliseconds on, which is in 1973.
 const LEAST_MILLIS: i64 = 100_000_000_000;
 
@@ -146,7 +145,8 @@ pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyRe
     let Position::Offset(offset) = *position else { return Ok(()) };
     let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
     // The largest integers of 32 bits mean "no end".
-    let is_time = |length: i64| SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
+    let is_time =
+        |length: i64| convert::SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
     match units.into_iter().find(|(_, length)| is_time(*length)) {
         Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset) => Err(PyValueError::new_err(format!(
             "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
@@ -157,14 +157,50 @@ pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyRe
     }
 }
 
-/// Warns if records at the committed offsets of a group were deleted before the group has read them.
-pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: &str, start: &Position) -> PyResult<()> {
+/// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be
+/// the next start. Also returns a warning for each of these offsets that its partition has not reached.
+pub(crate) fn resumed(
+    source: &SharedSource,
+    options: ScanOptions,
+    read_to_end: bool,
+) -> Result<(Scan, Vec<String>), ScanError> {
+    let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
+    let Position::Offsets(starts) = &options.start else { return Ok((scan, Vec::new())) };
+    let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
+    if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
+        return Ok((scan, Vec::new()));
+    }
+    if !matches!(options.end, Position::Time(_) | Position::Latest) {
+        let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
+        let options = ScanOptions { end: Position::Offsets(ends.collect()), ..options.clone() };
+        scan = Scan::new(source.clone(), options)?;
+    }
+    let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
+    let bounds = source.bounds(false)?;
+    let ahead = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
+    let ahead = ahead.map(|bound| {
+        format!(
+            "start is offset {} of {}-{}, which ends at {}: none of its present records is read. If the topic was \
+             created again, the offsets are those of the old one: start at 'earliest'",
+            start(bound.partition),
+            scan.topic(),
+            bound.partition,
+            bound.end
+        )
+    });
+    let ahead = ahead.collect();
+    Ok((scan, ahead))
+}
+
+/// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.
+pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, start: &Position) -> PyResult<()> {
     let Position::Offsets(offsets) = start else { return Ok(()) };
+    let reader = group.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
     let deleted = scan.ranges().iter().filter_map(|range| {
-        let committed = offsets.get(&range.partition).filter(|committed| **committed < range.start)?;
+        let wanted = offsets.get(&range.partition).filter(|wanted| **wanted < range.start)?;
         Some(format!(
-            "retention or DeleteRecords deleted records {committed} to {} of {}-{} before group {group} read them: the \
-             scan starts after them; a larger retention.ms keeps records longer",
+            "retention or DeleteRecords deleted records {wanted} to {} of {}-{} before {reader} read them: the scan \
+             starts after them; a larger retention.ms keeps records longer",
             range.start,
             scan.topic(),
             range.partition

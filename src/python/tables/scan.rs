@@ -58,6 +58,8 @@ pub(crate) struct Fixed {
     pub(crate) auto: bool,
     /// Whether the values are JSON, and no record has shown their fields yet.
     pub(crate) lacks_fields: bool,
+    /// The columns that were asked for: the name and the content of each.
+    pub(crate) columns: Option<Vec<(String, String)>>,
 }
 
 /// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
@@ -137,7 +139,9 @@ pub(crate) fn fix<'py>(
     let source = open(py, origin, topic)?;
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
-        let scan = Scan::searching(source.clone(), options, read_to_end)?;
+        let (scan, ahead) = position::resumed(&source, options, read_to_end)?;
+        let as_given = columns;
+        let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
             true => Scan::new(source.clone(), ScanOptions { partitions: partitions.clone(), ..ScanOptions::default() }),
             false => Ok(scan.clone()),
@@ -169,19 +173,21 @@ pub(crate) fn fix<'py>(
             let sentence = "the topic is empty, and its subject has no schema: register one first";
             return Err(ScanError::Invalid(sentence.to_owned()));
         }
+        let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
+        let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
         let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
         shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
-        Ok((scan.with_shape(shape)?, lacks_fields))
+        Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead))
     })?;
-    let (scan, lacks_fields) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
+    let (scan, lacks_fields, columns, ahead) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
     position::check_offset(&scan, &end, "end")?;
     if end == Position::Latest {
         position::check_offset(&scan, &start, "start")?;
     }
-    if let Some(group) = given.start.map(position::group).transpose()?.flatten() {
-        position::warn_of_deleted(py, &scan, &group, &start)?;
-    }
+    let group = given.start.map(position::group).transpose()?.flatten();
+    position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
+    source::warn(py, &ahead)?;
     if scan.may_lack_rows() {
         let sentence = format!(
             "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` may \
@@ -189,7 +195,16 @@ pub(crate) fn fix<'py>(
         );
         source::warn(py, &[sentence])?;
     }
-    Ok(Fixed { scan, auto, lacks_fields })
+    Ok(Fixed { scan, auto, lacks_fields, columns })
+}
+
+/// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
+fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)> {
+    let is_field = |shown: &str| shown != "value.value" && Column::ALL.iter().all(|column| column.name() != shown);
+    if columns.iter().any(|(_, shown)| is_field(shown)) {
+        columns.iter_mut().filter(|(_, shown)| shown == "value").for_each(|(_, shown)| shown.push_str(".value"));
+    }
+    columns
 }
 
 /// Returns whether a column is named that is neither a column of records nor one of these fields.
@@ -235,7 +250,7 @@ fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedSour
 }
 
 /// Returns the columns: from a list of column names, or from a dict of new names and column names.
-pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     if given.is_instance_of::<PyString>() {
         return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
     }
@@ -243,8 +258,12 @@ pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)
         Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
         Err(_) => {
             let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
-            let named = |name: String| (name.strip_prefix("value.").unwrap_or(&name).to_owned(), name);
-            Ok(names.into_iter().map(named).collect())
+            // A field keeps its prefix only if another column has its name.
+            let named = |name: &String| {
+                let short = name.strip_prefix("value.").filter(|short| names.iter().all(|other| other != short));
+                (short.unwrap_or(name).to_owned(), name.clone())
+            };
+            Ok(names.iter().map(named).collect())
         }
     }
 }

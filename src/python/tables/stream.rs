@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arrow_array::{Array as _, RecordBatch};
 use arrow_schema::ffi::FFI_ArrowSchema;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
@@ -15,12 +16,11 @@ use pyo3::types::{PyCapsule, PyList};
 use tokio::sync::{MutexGuard, Notify};
 
 use strandline::arrow::follow::{Follow, MAX_WAIT};
-use strandline::arrow::{Binary, ScanError, ScanParts, Shape};
+use strandline::arrow::{Binary, Column, ScanError, ScanParts, Shape};
 use strandline::client::consumer::Consumer;
 use strandline::common::ids::Offset;
 use strandline::config::Scope;
 
-use crate::runtime;
 use crate::runtime::{Close, Closing, Home, convert, errors, types};
 use crate::source::Source;
 use crate::tables::batches::NativeBatch;
@@ -28,6 +28,7 @@ use crate::tables::capsules::SCHEMA;
 use crate::tables::origin::Origin;
 use crate::tables::scan::{Fixed, ScanArguments};
 use crate::tables::{batches, scan};
+use crate::{runtime, source};
 
 /// How long a stream that is dropped or closed may take to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
@@ -43,6 +44,10 @@ struct Inner {
     closing: Notify,
     /// Fields without a column that a warning has already named.
     warned: Mutex<BTreeSet<String>>,
+    /// The columns that were named for a topic without fields.
+    named: Option<Vec<(String, String)>>,
+    /// Columns without a type of their own that a warning has already named.
+    as_text: Mutex<BTreeSet<String>>,
 }
 
 impl Inner {
@@ -51,6 +56,31 @@ impl Inner {
         self.follow
             .try_lock()
             .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
+    }
+
+    /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
+    /// the next batch decides. Otherwise they are text; returns a warning for each that has its first value.
+    fn check_untyped(&self, follow: &mut Follow, batch: &RecordBatch) -> Vec<String> {
+        let shape = follow.shape();
+        let Some(json) = &shape.json else { return Vec::new() };
+        let fields = shape.columns.iter().filter_map(|(name, column)| match column {
+            Column::Field(index) => Some((name, json.fields().get(*index)?.data_type().is_null())),
+            _ => None,
+        });
+        if self.named.is_some() && fields.clone().all(|(_, is_untyped)| is_untyped) {
+            follow.infer_from_first_rows(self.named.clone());
+            return Vec::new();
+        }
+        let has_value = |name: &str| batch.column_by_name(name).is_some_and(|it| it.logical_null_count() < it.len());
+        let mut known = self.as_text.lock();
+        let new = fields.filter(|(name, is_untyped)| *is_untyped && has_value(name) && known.insert((*name).clone()));
+        new.map(|(name, _)| {
+            format!(
+                "column {name} had no value when the types of the stream were inferred, so it is text, and a number \
+                 in it becomes text too: give a schema with its type"
+            )
+        })
+        .collect()
     }
 
     fn check_open(&self) -> PyResult<()> {
@@ -95,8 +125,7 @@ pub(crate) fn make<'py>(
         Some(seconds) => Duration::try_from_secs_f64(seconds)
             .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
     };
-    let columns = given.columns.map(scan::columns).transpose()?;
-    let Fixed { scan, auto, lacks_fields } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let Fixed { scan, auto, lacks_fields, columns } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
     let mut parts: ScanParts = scan.parts();
     if auto {
         // The layout that pyarrow can process.
@@ -119,7 +148,7 @@ pub(crate) fn make<'py>(
     let shape = parts.shape.clone();
     let mut follow = Follow::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
     if lacks_fields {
-        follow.infer_from_first_rows(columns);
+        follow.infer_from_first_rows(columns.clone());
     }
     let inner = Arc::new(Inner {
         positions: Mutex::new(follow.positions().clone()),
@@ -129,6 +158,8 @@ pub(crate) fn make<'py>(
         left: AtomicBool::new(false),
         closing: Notify::new(),
         warned: Mutex::default(),
+        named: columns.filter(|_| lacks_fields),
+        as_text: Mutex::default(),
     });
     source.register(&inner)?;
     let native = NativeStream {
@@ -213,6 +244,9 @@ impl NativeStream {
                 let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
                 known.extend(new.keys().cloned());
                 batches::warn(py, &self.topic, &new)?;
+                if let Some(batch) = &next {
+                    source::warn(py, &inner.check_untyped(&mut follow, batch))?;
+                }
                 Ok(next.map(NativeBatch::new))
             }
             None => Err(errors::closed("stream")),

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use arrow_array::{RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_array::cast::AsArray;
+use arrow_array::{
+    ArrayRef, FixedSizeBinaryArray, LargeStringArray, RecordBatch, RecordBatchIterator, RecordBatchReader,
+};
 use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use pyo3::exceptions::PyValueError;
@@ -50,7 +53,8 @@ impl TableSpec {
         // The plan reports a missing column.
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
-        if kind.is_floating() || kind.is_nested() || !can_cast_types(kind, &DataType::LargeUtf8) {
+        let is_uuid = *kind == DataType::FixedSizeBinary(16) && field.extension_type_name() == Some("arrow.uuid");
+        if kind.is_floating() || kind.is_nested() || !(is_uuid || can_cast_types(kind, &DataType::LargeUtf8)) {
             let sentence =
                 format!("key: column {name:?} is {kind}, which has no exact text: cast it to integers or text");
             return Err(PyValueError::new_err(sentence));
@@ -70,11 +74,23 @@ impl TableSpec {
         let with_key = batches.map(move |batch| -> Result<RecordBatch, ArrowError> {
             let batch = batch?;
             let exactly = CastOptions { safe: false, ..CastOptions::default() };
-            let key = cast_with_options(batch.column(index), &DataType::LargeUtf8, &exactly)?;
+            let key = match batch.column(index).as_fixed_size_binary_opt().filter(|_| is_uuid) {
+                Some(uuids) => with_dashes(uuids),
+                None => cast_with_options(batch.column(index), &DataType::LargeUtf8, &exactly)?,
+            };
             let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([key]);
             // The plan uses only the schema of the reader, not the names in its batches.
             RecordBatch::try_from_iter(columns.map(|column| ("", column)))
         });
         Ok((Box::new(RecordBatchIterator::new(with_key, schema)), options))
     }
+}
+
+/// Returns UUIDs as text.
+fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
+    let text = |bytes: &[u8]| {
+        let digits = format!("{:032x}", bytes.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)));
+        [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+    };
+    Arc::new(uuids.iter().map(|uuid| uuid.map(text)).collect::<LargeStringArray>())
 }
