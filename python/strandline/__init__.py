@@ -31,6 +31,8 @@ The broker, its log and the clients are written in Rust, in the extension module
 package is their Python interface.
 """
 
+from typing import TYPE_CHECKING
+
 from strandline import errors, types
 from strandline._strandline import (
     Admin,
@@ -70,6 +72,24 @@ from strandline.scan import Scan, committed
 from strandline.stream import Stream
 from strandline.types import TopicPartition
 
+if TYPE_CHECKING:
+    from strandline.pipeline import LivePipeline, Pipeline, PipelineError, PipelineStatus, rows, table
+else:
+    _OF_PIPELINES = ("LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table")
+
+    def __getattr__(name: str) -> object:
+        """Import pipelines at their first use, so that other programs start faster."""
+        if name not in _OF_PIPELINES:
+            raise AttributeError(f"module 'strandline' has no attribute {name!r}", name=name)
+        import strandline.pipeline
+
+        return getattr(strandline.pipeline, name)
+
+    def __dir__() -> list[str]:
+        """List the names of pipelines too."""
+        return [*globals(), *_OF_PIPELINES]
+
+
 __all__ = [
     "Admin",
     "AsyncAdmin",
@@ -92,9 +112,13 @@ __all__ = [
     "Group",
     "Job",
     "KafkaError",
+    "LivePipeline",
     "Message",
     "Metrics",
     "Network",
+    "Pipeline",
+    "PipelineError",
+    "PipelineStatus",
     "Producer",
     "Queue",
     "RecordMetadata",
@@ -109,5 +133,7 @@ __all__ = [
     "connect",
     "errors",
     "open_log",
+    "rows",
+    "table",
     "types",
 ]

@@ -14,6 +14,10 @@ def main() -> int:
         from strandline import demo
 
         return demo.main(arguments[1:])
+    if arguments[:1] == ["run"]:
+        from strandline._pipelines import service
+
+        return service.main(arguments[1:])
     from strandline import _parquet
 
     if _parquet.wanted(arguments):

@@ -17,12 +17,14 @@ from typing import Any, Final, Literal, NoReturn, Protocol, SupportsIndex, TypeA
 import pandas
 import polars
 import pyarrow
-from typing_extensions import Buffer, Self, disjoint_base
+from typing_extensions import Buffer, Required, Self, TypedDict, Unpack, disjoint_base
 
+from strandline._pipelines.specs import Rows, Table
 from strandline._pool import Worked
 from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics
+from strandline.pipeline import Pipeline
 from strandline.queue import AsyncQueue, Queue
 from strandline.scan import Committed, Preview, Progress, Scan
 from strandline.stream import Stream
@@ -113,6 +115,18 @@ _Mask: TypeAlias = (
     ]
 )
 _Moment: TypeAlias = int | _date | str
+
+class _PipelineOptions(TypedDict, total=False):
+    inputs: Required[Mapping[str, Rows | Table | str]]
+    output: str | None
+    key: str | list[str] | Mapping[str, str | list[str]] | None
+    value_format: Literal["json", "json-schema", "avro", "protobuf"]
+    window: str | _timedelta | None
+    lateness: str | _timedelta
+    idle: str | _timedelta | None
+    start: Any
+    batch_rows: int
+    memory: int
 
 class _Schema(Protocol):
     def __arrow_c_schema__(self) -> object: ...
@@ -342,6 +356,23 @@ class _Connected:
         ...         print(copy.diff(cluster))
         what    topic    partition  offset  name  here     there
         record  flights  0          0             EWR-IAH
+        """
+    def pipeline(self, name: str, query: str | Callable[..., Any], **options: Unpack[_PipelineOptions]) -> Pipeline:
+        """Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
+
+        Parameters
+        ----------
+        name : str
+            A pipeline continues where the last one of this name has stopped.
+        query : str or callable
+            SQL for DuckDB, or a function with a frame of polars, pandas or pyarrow for each input.
+        **options
+            `inputs`, `output`, `key`, `window`, `lateness` and the other keywords of `Pipeline`.
+
+        Returns
+        -------
+        Pipeline
+            It has `preview`, `run`, `start` and `reset`.
         """
     def group(self, group_id: str) -> Group:
         """Return a group by its id; sends no request yet. The group lists its members and its lag.

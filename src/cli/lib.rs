@@ -61,7 +61,9 @@ enum Command {
     /// Prepare the data dir of a node in a cluster of several, before its first start
     Format(format::Format),
     /// Send a year of real flights through a broker (comes with the Python package)
-    Demo(Demo),
+    Demo(InPython),
+    /// Run the pipelines of a Python file as a service (comes with the Python package)
+    Run(InPython),
     /// Serve a web page that shows any Kafka cluster
     Console(console::Console),
     /// Show brokers, voters and partitions with problems; add or remove voters
@@ -131,7 +133,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
         Command::Serve(serve) => serve.run(),
         Command::Init(init) => init.run(),
         Command::Format(format) => format.run(),
-        Command::Demo(demo) => demo.run(),
+        Command::Demo(demo) => demo.refuse("the demo comes", "demo", "demo"),
+        Command::Run(run) => run.refuse("pipelines come", "frames", "run"),
         Command::Console(console) => console.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Topics(topics) => topics.run(),
@@ -161,18 +164,18 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
     }
 }
 
-/// The demo needs Python, so the binary only says where to find it.
+/// A command that needs Python, so the binary only says where to find it.
 #[derive(Debug, Args)]
-struct Demo {
+struct InPython {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<OsString>,
 }
 
-impl Demo {
-    fn run(self) -> Result<(), Failure> {
+impl InPython {
+    fn refuse(self, subject: &str, extra: &str, command: &str) -> Result<(), Failure> {
         let args: String = self.args.iter().map(|arg| format!(" {}", arg.display())).collect();
         Err(Failure::Sentence(format!(
-            "the demo comes with the Python package: pip install 'strandline[demo]', then python -m strandline demo{args}"
+            "{subject} with the Python package: pip install 'strandline[{extra}]', then python -m strandline {command}{args}"
         )))
     }
 }

@@ -117,6 +117,31 @@ macro_rules! creates_clients {
                 py.import("strandline.group")?.getattr("Group")?.call1((self.admin()?, group_id))
             }
 
+            /// Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
+            ///
+            /// Parameters
+            /// ----------
+            /// name : str
+            ///     A pipeline continues where the last one of this name has stopped.
+            /// query : str or callable
+            ///     SQL for DuckDB, or a function with a frame of polars, pandas or pyarrow for each input.
+            /// **options
+            ///     `inputs`, `output`, `key`, `window`, `lateness` and the other keywords of `Pipeline`.
+            ///
+            /// Returns
+            /// -------
+            /// Pipeline
+            ///     It has `preview`, `run`, `start` and `reset`.
+            #[pyo3(signature = (name, query, **options))]
+            fn pipeline<'py>(
+                slf: &Bound<'py, Self>,
+                name: &str,
+                query: &Bound<'py, PyAny>,
+                options: Option<&Bound<'py, PyDict>>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                slf.py().import("strandline.pipeline")?.getattr("Pipeline")?.call((slf, name, query), options)
+            }
+
             /// Create a producer for the cluster.
             ///
             /// Parameters

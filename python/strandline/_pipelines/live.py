@@ -1,0 +1,135 @@
+"""A pipeline that runs in a thread, and how a notebook shows it."""
+
+from __future__ import annotations
+
+import atexit
+import html
+import logging
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Any
+
+from strandline.errors import ClosedError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from strandline._pipelines.runner import Runner
+    from strandline._pipelines.specs import PipelineStatus
+
+LOG = logging.getLogger("strandline")
+# The pipelines that run in this process, by cluster and name.
+_RUNNING: dict[tuple[str, str], LivePipeline] = {}
+# How often a display is updated, in seconds.
+REFRESH = 1.0
+
+
+def stop_earlier(client: Any, name: str) -> None:
+    """Stop the pipeline of this name that this process has started before, as when a notebook's cell runs again."""
+    if (earlier := _RUNNING.get((client.bootstrap_servers, name))) is not None:
+        earlier._halt()
+
+
+@atexit.register
+def _stop_all() -> None:
+    for live in list(_RUNNING.values()):
+        live._halt(10)
+
+
+class LivePipeline:
+    """A pipeline that runs in a thread; created by `Pipeline.start`.
+
+    A notebook shows its newest rows, rate, lag and rejected rows, and keeps them up to date. It runs until `stop()`,
+    the end of its ``with`` block, or an error, which `status`, `wait` and `stop` raise.
+    """
+
+    __module__ = "strandline"
+
+    def __init__(self, runner: Runner) -> None:
+        """Start the thread."""
+        self._runner = runner
+        self._key = (runner.client.bootstrap_servers, runner.spec.name)
+        self._error: BaseException | None = None
+        self._ended = threading.Event()
+        self._last = (time.monotonic(), 0, 0.0)
+        _RUNNING[self._key] = self
+        threading.Thread(target=self._run, name=f"strandline-pipeline-{runner.spec.name}", daemon=True).start()
+
+    def _run(self) -> None:
+        try:
+            self._runner.run(until_latest=False)
+        except ClosedError:
+            LOG.info("pipeline %r has stopped with its cluster", self._key[1])
+        except BaseException as error:  # status, wait and stop raise it
+            self._error = error
+            LOG.error("pipeline %r has stopped: %s", self._key[1], error)
+        finally:
+            if _RUNNING.get(self._key) is self:
+                del _RUNNING[self._key]
+            self._ended.set()
+
+    def _halt(self, timeout: float | None = None) -> None:
+        self._runner.stopping.set()
+        self._ended.wait(timeout)
+
+    @property
+    def running(self) -> bool:
+        """Whether it has not ended yet."""
+        return not self._ended.is_set()
+
+    def status(self) -> PipelineStatus:
+        """Return its counts and its lag, or raise the error that has ended it."""
+        if self._error is not None:
+            raise self._error
+        return self._runner.status
+
+    def wait(self, timeout: float | None = None) -> PipelineStatus:
+        """Wait until it has ended, at most `timeout` seconds, and return `status()`."""
+        self._ended.wait(timeout)
+        return self.status()
+
+    def stop(self) -> PipelineStatus:
+        """End it after its current step, and return `status()`. Open windows stay open for the next run."""
+        self._halt()
+        return self.status()
+
+    def __enter__(self) -> Self:
+        """Return the pipeline itself."""
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        """Stop it."""
+        self.stop()
+
+    def __repr__(self) -> str:
+        """Show the state and the counts."""
+        status, now = self._runner.status, time.monotonic()
+        if now - self._last[0] >= REFRESH / 2:
+            self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
+        state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
+        state = state if self._error is None else f"failed: {self._error}"
+        counts = f"{status.read:,} read, {status.written:,} written, {status.rejected:,} rejected, lag {status.lag:,}"
+        return f"Pipeline {self._key[1]!r}: {state}; {counts}"
+
+    def _repr_html_(self) -> str:
+        def row(tag: str, cells: Any) -> str:
+            return "<tr>" + "".join(f"<{tag}>{html.escape(f'{cell!s:.80}')}</{tag}>" for cell in cells) + "</tr>"
+
+        page = f"<p>{html.escape(repr(self))}</p>"
+        if (newest := self._runner.newest) is not None:
+            rows = "".join(row("td", values.values()) for values in newest.to_pylist())
+            page += f"<table>{row('th', newest.column_names)}{rows}</table>"
+        return page
+
+    def _ipython_display_(self) -> None:
+        def bundle() -> dict[str, str]:
+            return {"text/html": self._repr_html_(), "text/plain": repr(self)}
+
+        def refresh() -> None:
+            while not self._ended.wait(REFRESH):
+                shown.update(bundle(), raw=True)
+            shown.update(bundle(), raw=True)
+
+        shown = sys.modules["IPython.display"].display(bundle(), raw=True, display_id=True)
+        threading.Thread(target=refresh, name="strandline-display", daemon=True).start()

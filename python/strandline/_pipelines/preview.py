@@ -1,0 +1,150 @@
+"""Runs a pipeline's query without writing, and checks that its result does not depend on how the rows are sliced."""
+
+from __future__ import annotations
+
+import itertools
+import warnings
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.inputs import KeptTable, Reader, by_partition, last_of_each_key, with_time
+from strandline._pipelines.query import to_table
+from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.windows import (
+    ERROR,
+    NEVER,
+    OFFSET,
+    PARTITION,
+    REASON,
+    STAMP,
+    TIME,
+    Call,
+    Windows,
+    concat,
+    floor,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from strandline._pipelines.query import Query
+    from strandline._pipelines.specs import Spec
+
+# Into how many slices the rows are cut for the check.
+PIECES = 5
+Tables = dict[str, pa.Table]
+
+
+def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables]:
+    """Return the rows between two positions, and the tables."""
+    readers = {name: Reader(spec, name, client) for name in [*spec.rows, *spec.tables]}
+    for name in spec.rows:
+        readers[name].empty()
+    rows = {name: readers[name].read(readers[name].bounds(start, end)) for name in spec.rows}
+    return rows, {name: KeptTable(readers[name]).update(readers[name].bounds()) for name in spec.tables}
+
+
+def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables]:
+    """Return frames as rows of one partition, and as tables."""
+    if set(frames) != {*spec.rows, *spec.tables}:
+        sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
+        raise TypeError(sentence)
+    given, rows = {name: to_table(frame, name) for name, frame in frames.items()}, {}
+    for name, spec_of_rows in spec.rows.items():
+        table, count = given[name], given[name].num_rows
+        own = {PARTITION: pa.repeat(0, count), OFFSET: pa.arange(0, count), STAMP: pa.repeat(-NEVER, count)}
+        table = table if spec.window is None else with_time(table, spec_of_rows.time, name)
+        for column, values in (own | {ERROR: pa.nulls(count, pa.string())}).items():
+            table = table.append_column(column, values)
+        rows[name] = table
+    return rows, {name: last_of_each_key(given[name], given[name][it.key]) for name, it in spec.tables.items()}
+
+
+def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, check: bool) -> Tables:
+    """Return the results by topic, with the windows that are still open."""
+    windows, reasons = Windows(spec, query.wants_windows), Counter[str]()
+    for name, table in rows.items():
+        for partition, part in by_partition(table):
+            windows.open(name, partition, 0)
+            rejected = windows.add((name, partition), part, part[OFFSET][-1].as_py() + 1)
+            if rejected is not None:
+                reasons.update(reason.partition(":")[0] for reason in rejected[REASON].to_pylist())
+    if reasons:
+        counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
+        total = sum(table.num_rows for name, table in rows.items() if spec.reports_rejections(name))
+        sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
+        advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
+        warnings.warn(sentence + advice, stacklevel=4)
+    empty = {name: table.slice(0, 0) for name, table in rows.items()}
+    whole, pieces = _calls(windows)
+    results = query(whole, empty, tables)
+    # A query that reads its own output sees other rows in each call.
+    if check and len(pieces) > 1 and not any(table.topic in results for table in spec.tables.values()):
+        sliced = [query(call, empty, tables) for call in pieces]
+        for topic in {*results, *itertools.chain(*sliced)}:
+            expected = [results[topic]] if topic in results else []
+            _compare(spec, expected, [result[topic] for result in sliced if topic in result], len(pieces))
+    return results
+
+
+def _calls(windows: Windows) -> tuple[Call, list[Call]]:
+    """Return one call with all rows, and several that have them together."""
+    names, size = list(windows.spec.rows), windows.spec.window
+    if size is None:
+        whole = next(windows.calls(), Call({name: [] for name in names}))
+        joined = {name: concat(parts) for name, parts in whole.rows.items() if parts}
+
+        def piece(table: pa.Table, index: int) -> pa.Table:
+            return table[table.num_rows * index // PIECES : table.num_rows * (index + 1) // PIECES]
+
+        calls = [{name: [piece(joined[name], at)] if name in joined else [] for name in names} for at in range(PIECES)]
+        return whole, [Call(rows) for rows in calls if any(part.num_rows for parts in rows.values() for part in parts)]
+    first, last = windows.span()
+    if first >= last:
+        return Call({name: [] for name in names}), []
+    times = [floor(table[TIME], size).combine_chunks() for lane in windows.lanes.values() for table in lane.held]
+    starts = pa.concat_arrays(times).unique().sort()
+    cuts = sorted({*(starts[len(starts) * index // PIECES].as_py() for index in range(PIECES)), last})
+    found = [windows.slice(start, end) for start, end in [(first, last), *itertools.pairwise(cuts)]]
+    whole, *pieces = (call for call in found if call is not None)
+    return whole, pieces
+
+
+def _compare(spec: Spec, whole: list[pa.Table], sliced: list[pa.Table], count: int) -> None:
+    rows = [sum(table.num_rows for table in tables) for tables in (whole, sliced)]
+    problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {count} slices"
+    if rows[0] == rows[1]:
+        if not rows[0]:
+            return
+        both = concat([table for table in whole + sliced if table.num_rows])
+        if (column := _first_difference(both[: rows[0]], both[rows[0] :])) is None:
+            return
+        problem = f"other values of {column!r} in {count} slices than at once"
+    advice = "group by window_start" if spec.window else "aggregates need a window"
+    sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
+    raise PipelineError(f"{sentence}: {advice}; a join needs margins, and LIMIT cannot work. check=False skips this")
+
+
+def _first_difference(one: pa.Table, other: pa.Table) -> str | None:
+    """Return a column in which two tables differ, apart from the order of rows and the rounding of sums."""
+    flat = [it for it in one.schema if not pa.types.is_nested(it.type) and not pa.types.is_dictionary(it.type)]
+    order = [(it.name, "ascending") for it in sorted(flat, key=lambda it: pa.types.is_floating(it.type))]
+    if order:
+        one, other = one.sort_by(order), other.sort_by(order)
+    for field in one.schema:
+        left, right = one[field.name], other[field.name]
+        if pa.types.is_floating(field.type):
+            tolerance = pc.multiply(pc.add(pc.abs(left), 1.0), 1e-9 if field.type == pa.float64() else 1e-4)
+            is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
+            if is_far or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True)):
+                return str(field.name)
+        elif not left.equals(right) and (field in flat or _texts(left) != _texts(right)):
+            return str(field.name)
+    return None
+
+
+def _texts(column: Any) -> list[str]:
+    return sorted(map(repr, column.to_pylist()))

@@ -1,0 +1,152 @@
+"""Calls the SQL or the function of a pipeline with its inputs, and returns the result as pyarrow tables."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, get_type_hints
+
+import pyarrow as pa
+
+from strandline._optional import needs
+from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.windows import INSTANT, OFFSET, PARTITION, TIME, concat, floor
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._pipelines.specs import Spec
+    from strandline._pipelines.windows import Call
+
+_PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
+
+
+def visible(table: pa.Table) -> pa.Table:
+    """Return a table without the columns that only the pipeline uses."""
+    return table.select([name for name in table.column_names if not name.startswith("__")])
+
+
+def to_frame(table: pa.Table, kind: str) -> Any:
+    """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
+    if kind == "pyarrow":
+        return table
+    if kind == "pandas":
+        return table.to_pandas()
+    frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
+    return frame.lazy() if kind == "lazy" else frame
+
+
+def to_table(frame: Any, what: str) -> pa.Table:
+    """Convert a frame of any library to a table."""
+    polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
+    if polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
+        return frame.lazy().collect().to_arrow(compat_level=polars.CompatLevel.oldest())
+    if pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
+        # The keys of `groupby` are in the index.
+        is_named = any(name is not None for name in frame.index.names)
+        return pa.Table.from_pandas(pandas.DataFrame(frame).reset_index(drop=not is_named), preserve_index=False)
+    if not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
+        sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
+        raise TypeError(sentence)
+    return pa.table(frame)
+
+
+def _kinds(function: Callable[..., Any]) -> dict[str, str]:
+    """Return the kind of frame for each parameter, by its annotation."""
+    hints: dict[str, Any] = {}
+    # A name in an annotation may be unknown at run time. Then its text decides.
+    with suppress(NameError, TypeError):
+        hints = get_type_hints(function)
+    kinds = {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        hint = hints.get(name, parameter.annotation)
+        text = f"{hint.__module__}.{hint.__name__}" if isinstance(hint, type) else str(hint)
+        kinds[name] = "lazy" if text.endswith("LazyFrame") else _PREFIXES.get(text.partition(".")[0], "pyarrow")
+    return kinds
+
+
+class Query:
+    """The query of a pipeline."""
+
+    def __init__(self, spec: Spec) -> None:
+        """Check that the query has a parameter for each input."""
+        self.spec = spec
+        self._connection: Any = None
+        names = [*spec.rows, *spec.tables]
+        if isinstance(spec.query, str):
+            needs("duckdb", "a pipeline in SQL")
+            mentions = re.search(r"\b(from|join)\s+windows\b|,\s*windows\b", spec.query, re.IGNORECASE)
+            self.kinds = dict.fromkeys([*names, "windows"] if mentions else names, "pyarrow")
+        else:
+            self.kinds = _kinds(spec.query)
+            if inspect.iscoroutinefunction(spec.query):
+                sentence = f"the function of pipeline {spec.name!r} is async: it must be an ordinary one"
+                raise TypeError(sentence)
+            try:
+                inspect.signature(spec.query).bind(**dict.fromkeys({*names, *({"windows"} & {*self.kinds})}))
+            except TypeError as error:
+                sentence = f"the function of pipeline {spec.name!r} needs a parameter for each of {names}: {error}"
+                raise TypeError(sentence) from None
+        self.wants_windows = "windows" in self.kinds and "windows" not in names
+        if self.wants_windows and spec.window is None:
+            sentence = f"the query of pipeline {spec.name!r} uses windows, and the pipeline has no window"
+            raise ValueError(sentence)
+
+    def __call__(
+        self, call: Call, empty: Mapping[str, pa.Table], tables: Mapping[str, pa.Table]
+    ) -> dict[str, pa.Table]:
+        """Return the results by topic. `empty` has the columns of each input of rows."""
+        inputs = {name: self._input(name, [empty[name], *parts]) for name, parts in call.rows.items()}
+        inputs.update({name: visible(table) for name, table in tables.items()})
+        if self.wants_windows and (size := self.spec.window):
+            starts, ends = range(call.start, call.end, size), range(call.start + size, call.end + size, size)
+            inputs["windows"] = pa.table(
+                {"window_start": pa.array(starts, INSTANT), "window_end": pa.array(ends, INSTANT)}
+            )
+        results = self._run(inputs)
+        if not isinstance(results, Mapping):
+            if results is not None and self.spec.output is None:
+                sentence = (
+                    f"pipeline {self.spec.name!r} has no output: name a topic, or return a dict of topic to frame"
+                )
+                raise PipelineError(sentence)
+            results = {self.spec.output: results}
+        if looped := [rows.topic for rows in self.spec.rows.values() if rows.topic in results]:
+            sentence = f"pipeline {self.spec.name!r} returns rows for {looped[0]}, which is its input"
+            raise PipelineError(sentence)
+        found = {topic: frame for topic, frame in results.items() if frame is not None}
+        return {topic: self._sorted(to_table(frame, f"the result for {topic}")) for topic, frame in found.items()}
+
+    def _input(self, name: str, parts: list[pa.Table]) -> pa.Table:
+        table = concat(parts)
+        if self.spec.window is None:
+            return visible(table)
+        # The time column may be finer than milliseconds.
+        exact = [self.spec.rows[name].time] if self.spec.rows[name].time in table.column_names else []
+        table = table.sort_by([(column, "ascending") for column in (TIME, *exact, PARTITION, OFFSET)])
+        starts = floor(table[TIME], self.spec.window).cast(INSTANT)
+        table = visible(table)
+        if "window_start" in table.column_names:
+            table = table.drop_columns("window_start")
+        return table.append_column("window_start", starts)
+
+    def _run(self, inputs: dict[str, pa.Table]) -> Any:
+        if not isinstance(self.spec.query, str):
+            return self.spec.query(
+                **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
+            )
+        if self._connection is None:
+            self._connection = needs("duckdb", "a pipeline in SQL").connect()
+            self._connection.execute("SET TimeZone = 'UTC'")
+        for name, table in inputs.items():
+            self._connection.register(name, table)
+        return pa.table(self._connection.sql(self.spec.query))
+
+    def _sorted(self, table: pa.Table) -> pa.Table:
+        """Sort a result by its times, so that a pipeline that reads it rejects nothing."""
+        times = dict.fromkeys(["window_start", *(rows.time for rows in self.spec.rows.values())])
+        columns = [name for name in times if name in table.column_names and not pa.types.is_null(table[name].type)]
+        return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table

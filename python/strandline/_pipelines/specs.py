@@ -1,0 +1,148 @@
+"""The description of a pipeline and its inputs."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+_UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
+
+
+class PipelineError(RuntimeError):
+    """A pipeline cannot go on, or its query is not fit for a stream. Nothing of the current step was written."""
+
+    __module__ = "strandline"
+
+
+class PipelineStatus(NamedTuple):
+    """What a pipeline has done since it was started.
+
+    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
+    ``closed`` the end of its last closed window in milliseconds since 1970.
+    """
+
+    read: int = 0
+    written: int = 0
+    rejected: int = 0
+    lag: int = 0
+    closed: int | None = None
+
+
+def millis(name: str, duration: object) -> int:
+    """Return the milliseconds of a duration such as "5s" or a `timedelta`."""
+    if isinstance(duration, timedelta) and duration >= timedelta(0):
+        return duration // timedelta(milliseconds=1)
+    if isinstance(duration, str) and (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)):
+        return round(float(found[1]) * _UNITS[found[2]])
+    sentence = f'{name} is {duration!r}: it must be a duration such as "500ms", "5s", "1m", "2h", "7d", or a timedelta'
+    raise ValueError(sentence)
+
+
+def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Check the options of an input, and add the defaults."""
+    if unknown := [name for name in options if name not in _OPTIONS]:
+        sentence = f"{unknown[0]} is no option of an input: those of scan are {', '.join(_OPTIONS)}"
+        raise TypeError(sentence)
+    errors = options.get("errors", "raise")
+    if errors not in ("raise", "null", "reject", "column"):
+        sentence = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
+        raise ValueError(sentence)
+    return {"value": "json", **options, "errors": "column" if errors == "reject" else errors}
+
+
+@dataclass(frozen=True)
+class Rows:
+    """An input whose records are events; created by `rows`. Margins are in milliseconds."""
+
+    topic: str
+    time: str = "timestamp"
+    before: int = 0
+    after: int = 0
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Table:
+    """An input with the last row of each key; created by `table`."""
+
+    topic: str
+    key: str
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Spec:
+    """A pipeline. Durations are in milliseconds."""
+
+    name: str
+    query: str | Callable[..., Any]
+    rows: dict[str, Rows]
+    tables: dict[str, Table]
+    output: str | None
+    key: str | list[str] | Mapping[str, str | list[str]] | None
+    value_format: str
+    window: int | None
+    lateness: int
+    idle: int | None
+    start: Any
+    batch_rows: int
+    memory: int
+
+    def __post_init__(self) -> None:
+        """Refuse what cannot work together."""
+        has_margins = any(rows.before or rows.after for rows in self.rows.values())
+        for is_wrong, sentence in [
+            (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "it must be a name that a topic could have"),
+            (not self.rows, "it needs at least one input of rows"),
+            (self.window == 0, "window must be at least 1 ms"),
+            (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
+            (self.batch_rows < 1, "batch_rows must be at least 1"),
+            (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
+            (
+                self.value_format not in ("json", "json-schema", "avro", "protobuf"),
+                'value_format must be "json", "json-schema", "avro" or "protobuf"',
+            ),
+        ]:
+            if is_wrong:
+                sentence = f"pipeline {self.name!r}: {sentence}"
+                raise ValueError(sentence)
+
+    @property
+    def state_topic(self) -> str:
+        """The compacted topic with the offsets and clocks."""
+        return f"{self.name}-state"
+
+    @property
+    def rejected_topic(self) -> str:
+        """The topic of rows that go into no call."""
+        return f"{self.name}-rejected"
+
+    def settings(self) -> dict[str, Any]:
+        """Return what decides which rows go into which call. It must not change while a state exists."""
+        inputs = {
+            name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
+            for name, rows in self.rows.items()
+        }
+        return {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+
+    def reports_rejections(self, name: str) -> bool:
+        """Return whether an input is the first of those that read the same records, and so reject the same rows."""
+
+        def identity(rows: Rows) -> list[Any]:
+            return [rows.topic, rows.time, *(rows.options.get(it) for it in _OPTIONS if it != "columns")]
+
+        return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name])) == name
+
+    def key_of(self, topic: str) -> str | list[str] | None:
+        """Return the columns that become the key of the records in an output topic."""
+        return self.key if self.key is None or isinstance(self.key, str | list) else self.key.get(topic)
+
+    def needs_reset(self, problem: str) -> PipelineError:
+        """Return the error for a state that cannot be continued."""
+        return PipelineError(f"pipeline {self.name!r} cannot continue, because {problem}: reset() forgets its state")

@@ -1,0 +1,165 @@
+"""Writes the results of a step, its rejected rows and the pipeline's state in one transaction.
+
+The state is one JSON record in the compacted topic `NAME-state`. The group's offsets are committed with it, only to
+show the lag: they would expire after seven days.
+
+Crash: a step is committed whole or not at all. The next process first fences this one by the transactional id, which
+ends its transaction, and then reads the last committed state.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from strandline import errors
+from strandline._pipelines.query import visible
+from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.windows import OFFSET, PARTITION, REASON
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from strandline._pipelines.specs import Spec
+
+FORMAT = 1
+# How often to look whether the markers of a transaction are written, in seconds.
+MARKERS = 0.002
+# The longest wait for them at the end of a run, in seconds.
+SETTLING = 10.0
+# Small segments, because only closed ones are compacted.
+_STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
+# The errors of a record that are not about its row.
+_OF_TRANSACTION = (errors.ProducerFencedError, errors.InvalidProducerEpochError, errors.TransactionAbortableError)
+
+
+def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
+    """Return the records for the rejected rows of an input."""
+    row = visible(rows)
+    row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
+    columns = {"input": pa.repeat(name, rows.num_rows), "topic": pa.repeat(topic, rows.num_rows)}
+    columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
+    return pa.table(columns | ({"row": row.to_struct_array()} if row.num_columns else {}))
+
+
+def last_state(spec: Spec, client: Any) -> dict[str, Any] | None:
+    """Return the last state that readers can see as committed."""
+    scan = client.topic(spec.state_topic).scan
+    (first, end), count = scan(columns=["offset"]).ranges[0], 16
+    while first < end:
+        start = max(first, end - count)
+        if values := scan(start, end, partitions=[0], columns=["value"]).to_pyarrow()["value"]:
+            state: dict[str, Any] = json.loads(values[-1].as_py())
+            if state.get("format") != FORMAT:
+                raise spec.needs_reset(f"its state has format {state.get('format')}, not {FORMAT}")
+            return state
+        end, count = start, count * 4
+    return None
+
+
+class Store:
+    """The producer of a pipeline. Creating it fences every earlier one."""
+
+    def __init__(self, spec: Spec, client: Any, pause: Callable[[float], object] = time.sleep) -> None:
+        """Fence earlier processes. `pause` waits, and may raise to end a wait."""
+        self.spec, self.client, self.pause = spec, client, pause
+        self._topics: set[str] = set()
+        # The end of what was written, or may have been by an earlier process, by topic and partition.
+        self._written: dict[str, dict[int, int]] = {}
+        self.create(spec.state_topic, partitions=1, config=_STATE_CONFIGS)
+        self._producer = client.producer(transactional_id=spec.name, linger_ms=0)
+        self._group = client.consumer(group_id=spec.name, enable_auto_commit=False)
+        try:
+            with self._producer.transaction():
+                pass
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close its clients."""
+        self._producer.close()
+        self._group.close()
+
+    def create(self, topic: str, **options: Any) -> None:
+        """Create a topic unless it exists."""
+        if topic not in self._topics:
+            try:
+                _ = self.client.topic(topic).partitions
+            except errors.UnknownTopicOrPartitionError:
+                with suppress(errors.TopicAlreadyExistsError):
+                    self.client.create_topic(topic, **options)
+            self._topics.add(topic)
+
+    def settled(self, topic: str, deadline: float = math.inf) -> None:
+        """Wait until the committed offsets of a topic include all that this pipeline has written to it.
+
+        A commit returns before its markers are in the partitions.
+        """
+        scan = self.client.topic(topic).scan
+        if topic not in self._written:
+            ranges = scan(columns=["offset"], isolation="read_uncommitted").ranges
+            self._written[topic] = {partition: end for partition, (_, end) in ranges.items()}
+        pause = MARKERS
+        while time.monotonic() < deadline:
+            found: dict[int, tuple[int, int]] = scan(columns=["offset"]).ranges
+            if all(found[partition][1] >= end for partition, end in self._written[topic].items()):
+                return
+            self.pause(pause)
+            pause = min(2 * pause, 0.1)
+
+    def settle_all(self) -> None:
+        """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""
+        deadline = time.monotonic() + SETTLING
+        for topic in list(self._written):
+            self.settled(topic, deadline)
+
+    def load(self) -> dict[str, Any] | None:
+        """Return the last committed state."""
+        self.settled(self.spec.state_topic)
+        return last_state(self.spec, self.client)
+
+    def has_written(self, topic: str) -> bool:
+        """Return whether this producer has written to a topic. The fence has waited for the markers of earlier ones."""
+        return topic in self._written
+
+    def commit(
+        self,
+        results: list[tuple[str, pa.Table]],
+        rejected: list[pa.Table],
+        state: Mapping[str, Any],
+        offsets: Mapping[tuple[str, int], int],
+    ) -> None:
+        """Write one step."""
+        for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
+            self.create(topic)
+        with self._producer.transaction() as transaction:
+            for topic, table in results:
+                # The key stays in the value, so that a scan of the topic has the same columns.
+                key, value = self.spec.key_of(topic), table.column_names
+                self._send(topic, table, key=key, value=value, value_format=self.spec.value_format)
+            for table in rejected:
+                self._send(self.spec.rejected_topic, table)
+            text = json.dumps({"format": FORMAT, **state}, separators=(",", ":"))
+            self._producer.send(self.spec.state_topic, text, key=self.spec.name, partition=0)
+            if offsets:
+                transaction.send_offsets(self._group, {TopicPartition(*key): at for key, at in offsets.items()})
+
+    def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
+        sent = self._producer.send_table(topic, table, **options)
+        if sent.failed:
+            row, error = sent.failed[0]
+            if error.retriable or isinstance(error, _OF_TRANSACTION):
+                raise error
+            sentence = (
+                f"pipeline {self.spec.name!r} could not write {table.slice(row, 1).to_pylist()[0]!r:.300} to {topic}"
+            )
+            raise PipelineError(f"{sentence}: {error}") from error
+        ends = self._written.setdefault(topic, {})
+        ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})

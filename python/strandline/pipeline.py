@@ -1,0 +1,304 @@
+"""Ordinary SQL or DataFrame code, run on a stream exactly once: the result of `Client.pipeline`.
+
+>>> import pyarrow as pa, strandline as sl
+>>> with sl.Cluster() as cluster, cluster.producer() as producer:
+...     _ = producer.send_table("orders", pa.table({"ts": [1_000, 2_000, 61_000], "amount": [5, 7, 1]}))
+...     totals = cluster.pipeline(
+...         "totals",
+...         "SELECT window_start, sum(amount) AS total FROM orders GROUP BY ALL",
+...         inputs={"orders": sl.rows("orders", time="ts")},
+...         window="1m",
+...         output="totals",
+...     )
+...     totals.run(until="latest").written
+...     cluster.topic("totals").scan(value="json").to_pyarrow()["total"].to_pylist()
+1
+[12]
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Literal
+
+from strandline._optional import needs
+from strandline._pipelines.live import LivePipeline, stop_earlier
+from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, millis, scan_options
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from datetime import timedelta
+
+    from strandline._strandline import Client, Cluster
+
+    _Frame = Literal["polars", "pandas", "pyarrow"]
+
+__all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table"]
+
+
+def rows(
+    topic: str,
+    *,
+    time: str = "timestamp",
+    before: str | timedelta = "0s",
+    after: str | timedelta = "0s",
+    **options: Any,
+) -> Rows:
+    """Describe an input of a pipeline whose records are events.
+
+    Parameters
+    ----------
+    topic : str
+    time : str, default "timestamp"
+        The column with each row's time: a timestamp, a date, ISO 8601 or milliseconds since 1970. By default the
+        record's timestamp.
+    before, after : str or timedelta
+        Margins: each call also gets the rows of this long before and after its windows.
+    **options
+        `partitions`, `columns`, `key`, `value` ("json" by default), `schema` and `errors`, as in `Topic.scan`. With
+        ``errors="reject"`` a record that cannot be decoded is a rejected row.
+    """
+    return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options))
+
+
+def table(topic: str, *, key: str = "key", key_format: str = "binary", **options: Any) -> Table:
+    """Describe an input of a pipeline that has the last row of each key of a topic. A tombstone removes its key.
+
+    Parameters
+    ----------
+    topic : str
+    key : str, default "key"
+        The column with the key. If the values have no such field, it is the record's key.
+    key_format : str, optional
+        The format of the records' keys if they are no text, as `key` of `Topic.scan`: "int64", "schema" and others.
+    **options
+        As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output, needs a `schema`.
+    """
+    if options.get("errors") in ("reject", "column"):
+        sentence = f'errors of table {topic} is {options["errors"]!r}: it must be "raise" or "null"'
+        raise ValueError(sentence)
+    return Table(topic, key, scan_options({**options, "key": key_format}))
+
+
+class Pipeline:
+    """A query that runs on slices of its inputs, and whose results are written exactly once.
+
+    It is created by `Cluster.pipeline` and `Client.pipeline`, which take the arguments after `client`. The page on
+    pipelines has the semantics.
+
+    Parameters
+    ----------
+    client : Cluster, Client or None
+        `None` is enough for `apply`.
+    name : str
+        Its transactional id and its group. Its state is in the topic `NAME-state`, its rejected rows in
+        `NAME-rejected`.
+    query : str or callable
+        SQL for DuckDB, or a function with a parameter for each input, whose annotation selects polars, pandas or
+        pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
+        `window_end` of all windows of the call, also of empty ones.
+    inputs : dict of str to rows or table
+        A text stands for `rows` of that topic.
+    output : str, optional
+        The topic for the results. It is created if it does not exist.
+    key : str or list of str, optional
+        The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic. They stay in
+        the value.
+    value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
+    window : str or timedelta, optional
+        The length of tumbling windows. Without one, each call gets the rows that are new.
+    lateness : str or timedelta, default "0s"
+        How far rows of one partition may be out of order.
+    idle : str, timedelta or None, default "30s"
+        After how long a partition without new records stops keeping windows open.
+    start : position, default "earliest"
+        Where a pipeline without a state begins, as in `Topic.scan`.
+    batch_rows : int, default 250000
+        The most offsets that one step reads.
+    memory : int, default 2 GiB
+        The most bytes for the rows of open windows.
+    """
+
+    def __init__(
+        self,
+        client: Cluster | Client | None,
+        name: str,
+        query: str | Callable[..., Any],
+        *,
+        inputs: Mapping[str, Rows | Table | str],
+        output: str | None = None,
+        key: str | list[str] | Mapping[str, str | list[str]] | None = None,
+        value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
+        window: str | timedelta | None = None,
+        lateness: str | timedelta = "0s",
+        idle: str | timedelta | None = "30s",
+        start: Any = "earliest",
+        batch_rows: int = 250_000,
+        memory: int = 2 << 30,
+    ) -> None:
+        """Check the arguments; sends no request."""
+        needs("pyarrow", "a pipeline")
+        from strandline._pipelines.query import Query
+
+        given = {name: rows(it) if isinstance(it, str) else it for name, it in inputs.items()}
+        if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table)]:
+            sentence = f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...)"
+            raise TypeError(sentence)
+        self._spec = Spec(
+            name=name,
+            query=query,
+            rows={name: it for name, it in given.items() if isinstance(it, Rows)},
+            tables={name: it for name, it in given.items() if isinstance(it, Table)},
+            output=output,
+            key=key,
+            value_format=value_format,
+            window=None if window is None else millis("window", window),
+            lateness=millis("lateness", lateness),
+            idle=None if idle is None else millis("idle", idle),
+            start=start,
+            batch_rows=int(batch_rows),
+            memory=int(memory),
+        )
+        self._given_client = client
+        # Each run has its own, because a connection of DuckDB is for one thread.
+        self._query = lambda: Query(self._spec)
+        self._kinds = self._query().kinds
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._spec.name
+
+    @property
+    def _client(self) -> Cluster | Client:
+        if self._given_client is None:
+            sentence = f"pipeline {self.name!r} has no client, so only apply() works"
+            raise PipelineError(sentence)
+        return self._given_client
+
+    def preview(
+        self, start: Any = "earliest", end: Any = "latest", *, frame: _Frame | None = None, check: bool = True
+    ) -> Any:
+        """Return the results for the records between two positions, with the windows that are open. Writes nothing.
+
+        A warning counts the rows that would be rejected.
+
+        Parameters
+        ----------
+        start, end : position
+            As in `Topic.scan`.
+        frame : {"polars", "pandas", "pyarrow"}, optional
+            By default the kind that the function takes; for SQL the first of these that is installed.
+        check : bool, default True
+            Runs the query on slices too.
+
+        Returns
+        -------
+        frame, or dict of str to frame if the pipeline has no `output`
+
+        Raises
+        ------
+        PipelineError
+            If the slices give another result, as with a `GROUP BY` without `window_start`.
+        """
+        from strandline._pipelines import preview
+
+        return self._shown(preview.of_topics(self._spec, self._client, start, end), frame, check)
+
+    def apply(self, frames: Mapping[str, Any], *, frame: _Frame | None = None, check: bool = True) -> Any:
+        """Return the results for frames instead of topics, as `preview` does. This is for tests, and needs no cluster.
+
+        Parameters
+        ----------
+        frames : dict of str to frame
+            One for each input. Its rows count as one partition, in their order.
+
+        Examples
+        --------
+        >>> import pyarrow as pa, strandline as sl
+        >>> large = sl.Pipeline(None, "large", "FROM orders WHERE amount > 5", inputs={"orders": "o"}, output="large")
+        >>> large.apply({"orders": pa.table({"amount": [5, 7]})}, frame="pyarrow").to_pydict()
+        {'amount': [7]}
+        """
+        from strandline._pipelines import preview
+
+        return self._shown(preview.of_frames(self._spec, frames), frame, check)
+
+    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any]], frame: str | None, check: bool) -> Any:
+        from strandline._pipelines.preview import preview
+        from strandline._pipelines.query import to_frame
+
+        if frame not in (None, "polars", "pandas", "pyarrow"):
+            sentence = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
+            raise ValueError(sentence)
+        if frame is None and isinstance(self._spec.query, str):
+            frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
+        kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
+        results = {
+            topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), *inputs, check).items()
+        }
+        return results[self._spec.output] if [*results] == [self._spec.output] else results
+
+    def run(self, until: Literal["latest"] | None = None) -> PipelineStatus:
+        """Catch up, and then follow the inputs until Ctrl-C. A pipeline of this name that runs elsewhere is fenced.
+
+        Parameters
+        ----------
+        until : "latest", optional
+            Returns once the records that exist now are read. Open windows stay open for the next run.
+
+        Returns
+        -------
+        PipelineStatus
+            The numbers of rows that were `read`, `written` and `rejected`, the `lag`, and the end of the last
+            `closed` window.
+
+        Raises
+        ------
+        PipelineError
+            If it was started elsewhere, or its state cannot be continued.
+        """
+        from strandline._pipelines.runner import Runner
+
+        if until not in (None, "latest"):
+            sentence = f'until is {until!r}: it must be "latest" or None'
+            raise ValueError(sentence)
+        stop_earlier(self._client, self.name)
+        return Runner(self._spec, self._query(), self._client).run(until_latest=until is not None)
+
+    def start(self) -> LivePipeline:
+        """Run it in a thread, in place of a pipeline of this name that this process has started.
+
+        Returns
+        -------
+        LivePipeline
+            A notebook shows its newest rows, rate, lag and rejected rows. It has `status()`, `wait(timeout)`, `stop()`
+            and `running`, and stops at the end of a ``with`` block. The methods raise the error that has ended it.
+        """
+        from strandline._pipelines.runner import Runner
+
+        stop_earlier(self._client, self.name)
+        return LivePipeline(Runner(self._spec, self._query(), self._client))
+
+    def reset(self, start: Any = None) -> None:
+        """Stop it wherever it runs, and forget its state. What it has written stays, and may be written again.
+
+        Parameters
+        ----------
+        start : position, optional
+            Where the next run begins, as in `Topic.scan`; by default at the pipeline's `start`.
+        """
+        from strandline._pipelines.store import Store
+
+        stop_earlier(self._client, self.name)
+        topics = {it.topic for it in self._spec.rows.values()} if start is not None else set()
+        scans = {topic: self._client.topic(topic).scan(start, columns=["offset"]) for topic in topics}
+        starts = {topic: {index: first for index, (first, _) in it.ranges.items()} for topic, it in scans.items()}
+        with closing(Store(self._spec, self._client)) as store:
+            store.commit([], [], {"starts": starts}, {})
+
+    def __repr__(self) -> str:
+        """Show the name, the inputs and the output."""
+        topics = dict.fromkeys(it.topic for it in (*self._spec.rows.values(), *self._spec.tables.values()))
+        return f"<Pipeline {self.name!r}: {', '.join(topics)} to {self._spec.output or 'the topics of its results'}>"

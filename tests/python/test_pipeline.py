@@ -1,0 +1,231 @@
+"""The queries, inputs and outputs of pipelines, `preview`, and `strandline run`."""
+
+import math
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._pipelines import service
+from support.pipelines import TIMES, copy, pipeline, run, send, written
+from support.waiting import until
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def with_polars(events: pl.DataFrame) -> pl.DataFrame:
+    return events.group_by("window_start").agg(pl.col("ts").sum())
+
+
+def with_lazy_polars(events: pl.LazyFrame) -> pl.LazyFrame:
+    assert isinstance(events, pl.LazyFrame)
+    return events.group_by("window_start").agg(pl.col("ts").sum())
+
+
+def with_pandas(events: pd.DataFrame) -> Any:
+    return events.groupby("window_start")["ts"].sum()
+
+
+def with_pyarrow(events: pa.Table) -> pa.Table:
+    return events.group_by("window_start").aggregate([("ts", "sum")]).rename_columns({"ts_sum": "ts"})
+
+
+SQL = "SELECT window_start, sum(ts) AS ts FROM events GROUP BY ALL"
+
+
+@pytest.mark.parametrize("query", [with_polars, with_lazy_polars, with_pandas, with_pyarrow, SQL])
+def test_each_kind_of_query_gives_the_same_rows(cluster: sl.Cluster, query: Any) -> None:
+    send(cluster, [100, 200, 1100, 2500])
+    assert pipeline(cluster, query).preview(frame="pyarrow")["ts"].to_pylist() == [300, 1100, 2500]
+    assert cluster.admin().list_topics() == ["in"]
+    assert run(cluster, query) == [300, 1100]
+
+
+def test_windows_has_the_empty_ones_too(cluster: sl.Cluster) -> None:
+    send(cluster, [100, 3500])
+    query = "SELECT window_start, count(ts) AS ts FROM windows LEFT JOIN events USING (window_start) GROUP BY ALL"
+    assert run(cluster, query) == [1, 0, 0]
+
+
+def test_a_function_can_write_several_topics(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 2])
+    run(cluster, lambda events: {"out": copy(events)[:1], "rest": copy(events)[1:]}, window=None, output=None)
+    assert (written(cluster), written(cluster, "rest")) == ([1], [2])
+
+
+def test_a_table_has_the_last_row_of_each_key_also_after_a_restart(cluster: sl.Cluster) -> None:
+    seen = []
+
+    def noting(events: Any, users: Any) -> Any:
+        seen.append({row["user"]: row["score"] for row in users.to_pylist()})
+        return copy(events)
+
+    def change(**values: Any) -> None:
+        with cluster.producer() as producer:
+            for user, value in values.items():
+                producer.send("users", value, key=user)
+        send(cluster, [1])
+
+    change(gone={"score": 1.5}, empty={"score": 2.5}, kept={"score": 3.5})
+    joined = pipeline(cluster, noting, window=None, inputs={"events": "in", "users": sl.table("users", key="user")})
+    with joined.start() as live:
+        until("the first call", lambda: live.status().written == 1)
+        change(gone=None, empty="{}", kept={"score": 4.5})
+        until("the second call", lambda: live.status().written == 2)
+    change()
+    joined.run(until="latest")
+    assert seen == [{"gone": 1.5, "empty": 2.5, "kept": 3.5}, *[{"empty": None, "kept": 4.5}] * 2]
+
+
+def test_nan_in_the_own_output_is_null_before_and_after_a_restart(cluster: sl.Cluster) -> None:
+    seen = []
+
+    def noting(events: Any, own: Any) -> Any:
+        seen.append(own["x"].to_pylist())
+        return pa.table({"id": [7], "ts": [0], "x": [math.nan]})
+
+    inputs = {"events": "in", "own": sl.table("out", key="id", schema=pa.schema({"id": pa.int64(), "x": pa.float64()}))}
+    for times in ([1, 2], [3]):
+        send(cluster, times)
+        run(cluster, noting, window=None, inputs=inputs, key="id", batch_rows=1)
+    assert seen == [[], [None], [None]]
+
+
+@pytest.mark.parametrize("value_format", ["avro", "protobuf"])
+def test_values_with_a_schema_on_both_sides(cluster: sl.Cluster, value_format: Any) -> None:
+    query = "SELECT window_start, name, sum(ts)::BIGINT AS ts FROM events JOIN users USING (id) GROUP BY ALL"
+    inputs = {"events": sl.rows("in", time="ts", value="schema"), "users": sl.table("users", key="id", value="schema")}
+    with cluster.producer() as producer:
+        users = pa.table({"id": [1], "name": ["Ada"]})
+        producer.send_table("users", users, key="id", keep_key=True, value_format=value_format)
+        for times in ([100, 200], [1100, 2000]):
+            producer.send_table("in", pa.table({"ts": times, "id": [1, 1]}), value_format=value_format)
+            pipeline(cluster, query, inputs=inputs, value_format=value_format).run(until="latest")
+    found = cluster.topic("out").scan(value="schema", columns=["name", "ts"]).to_pyarrow()
+    assert found.to_pydict() == {"name": ["Ada", "Ada"], "ts": [300, 1100]}
+
+
+def test_an_undecodable_record_stops_it_unless_it_may_be_rejected(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        for value in ('{"ts": 100}', b"\xffno json", '{"ts": 1500}'):
+            producer.send("in", value)
+    with pytest.raises(sl.PipelineError, match='errors="reject"'):
+        run(cluster)
+    assert run(cluster, inputs={"events": sl.rows("in", time="ts", errors="reject")}) == [100]
+    assert [reason.partition(":")[0] for reason in written(cluster, "p-rejected", "reason")] == ["undecodable"]
+
+
+def test_the_time_is_the_timestamp_of_the_record_by_default(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", retention_ms=-1)
+    with cluster.producer() as producer:
+        for number, time in enumerate([100, 1500, 300]):
+            producer.send("in", {"ts": number}, timestamp=time)
+    assert run(cluster, inputs={"events": "in"}) == [0]
+    assert written(cluster, "p-rejected", "reason") == ["late"]
+
+
+@pytest.mark.parametrize("query", ["SELECT count(*) FROM events", "SELECT ts FROM events LIMIT 1"])
+def test_preview_refuses_a_query_whose_result_depends_on_the_slices(cluster: sl.Cluster, query: str) -> None:
+    send(cluster, [100, 1100, 2100])
+    with pytest.raises(sl.PipelineError, match="its output would depend on timing"):
+        pipeline(cluster, query).preview()
+    assert len(pipeline(cluster, query).preview(check=False)) == 1
+
+
+def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
+    sums = sl.Pipeline(None, "p", with_polars, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
+    with pytest.warns(UserWarning, match="rejects 1 of 3 rows: 1 late"):
+        assert sums.apply({"events": pl.DataFrame({"ts": [100, 1100, 200]})})["ts"].to_list() == [100, 1100]
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ({"window": "soon"}, "window is 'soon': it must be a duration"),
+        ({"window": None, "lateness": "1s"}, "need a window"),
+        ({"output": "in"}, "must not be an input"),
+        ({"inputs": {"other": "in"}}, "needs a parameter for each of"),
+        ({"inputs": {"events": TIMES}}, r"must be strandline\.rows"),
+    ],
+)
+def test_wrong_arguments_are_refused(options: dict[str, Any], sentence: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=sentence):
+        sl.Pipeline(None, "p", copy, **{"inputs": {"events": "in"}, **options})
+
+
+def test_importing_the_package_loads_neither_pipelines_nor_pyarrow() -> None:
+    code = "import sys, strandline as sl; assert 'strandline.pipeline' not in sys.modules; sl.LivePipeline"
+    subprocess.run([sys.executable, "-c", f"{code}; assert 'pyarrow' not in sys.modules"], check=True)
+
+
+def program(cluster: sl.Cluster, folder: Path) -> str:
+    (folder / "job.py").write_text(f"""import strandline as sl
+job = sl.connect({cluster.bootstrap_servers!r}).pipeline(
+    "p", lambda events: events.select(["ts"]), inputs={{"events": sl.rows("in", time="ts")}},
+    window="1s", idle=None, output="out", batch_rows=20)
+""")
+    return str(folder / "job.py")
+
+
+def test_the_command_catches_up(
+    cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr("logging.basicConfig", lambda **_: None)
+    assert service.main([program(cluster, tmp_path), "--until", "latest"]) == 1
+    assert capsys.readouterr().err.startswith("strandline: ")
+    send(cluster, [100, 1500])
+    assert service.main([program(cluster, tmp_path), "--until", "latest"]) == 0
+    assert "read=2, written=1" in capsys.readouterr().out
+
+
+def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
+    send(cluster, [100, 1500])
+    command = [sys.executable, "-c", "import sys, strandline_command as it; sys.exit(it.main())", "run"]
+    with subprocess.Popen([*command, program(cluster, tmp_path), "--metrics", "0"], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout
+            url = process.stdout.readline().split()[1].decode()
+            until("it has written", lambda: b'rows_written_total{pipeline="p"} 1' in urlopen(url).read())
+        finally:
+            process.send_signal(signal.SIGTERM)
+    assert process.returncode == 0
+
+
+@pytest.mark.long
+def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path: Path) -> None:
+    times = list(range(0, 300_001, 100))
+    send(cluster, times)
+    for count in range(200, 2000, 400):
+        with subprocess.Popen([sys.executable, "-m", "strandline", "run", program(cluster, tmp_path)]) as process:
+            try:
+                until("it has written more", lambda count=count: len(written(cluster)) >= count)
+            finally:
+                process.kill()
+    inputs = {"events": sl.rows("in", time="ts")}
+    assert run(cluster, inputs=inputs) == times[:-1]
+
+
+@pytest.mark.long
+def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -> None:
+    three.create_topic("in", replication_factor=3)
+    times = list(range(0, 100_001, 100))
+    send(three, times)
+    with pipeline(three, batch_rows=20).start() as live:
+        until("it has begun", lambda: live.status().written)
+        three.brokers[three.topic("p-state").describe().partitions[0].leader - three.brokers[0].id].kill()
+        until("it has caught up", lambda: live.status().closed == times[-1])
+    assert run(three) == times[:-1]

@@ -1,0 +1,235 @@
+"""The rules of pipelines: time, idle partitions, restarts and fencing."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.pipelines import TIMES, CrashError, copy, pipeline, run, send, settle, written
+from support.waiting import until
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster() as cluster:
+        yield cluster
+
+
+def reasons(cluster: sl.Cluster) -> list[str]:
+    return written(cluster, "p-rejected", "reason")
+
+
+def test_a_backfill_of_ordered_partitions_rejects_nothing_and_holds_few_windows(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    dense, sparse = range(0, 20_001, 20), range(0, 20_001, 200)
+    send(cluster, dense)
+    send(cluster, sparse, partition=1)
+    # All rows would take about 60,000 bytes, and without pausing the sparse partition is read in the first steps.
+    assert run(cluster, batch_rows=100, memory=20_000) == sorted([*dense[:-1], *sparse[:-1]])
+    assert reasons(cluster) == []
+
+
+def test_too_many_open_rows_stop_it_with_advice(cluster: sl.Cluster) -> None:
+    send(cluster, range(900))
+    with pytest.raises(sl.PipelineError, match=r"memory is 1,000: use shorter windows"):
+        run(cluster, memory=1000)
+
+
+def test_the_last_window_of_a_silent_topic_is_written(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 1950])
+    with pipeline(cluster, idle="10ms").start() as live:
+        until("the rows are written", lambda: live.status().written == 2)
+    send(cluster, [1960], partition=1)
+    assert run(cluster) == [100, 1950]
+    assert reasons(cluster) == ["late after an idle move"]
+
+
+def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 1500])
+    assert run(cluster) == []
+    assert run(cluster, idle="10ms") == [100]
+
+
+def test_an_idle_input_with_a_margin_does_not_pause_the_others_for_ever(cluster: sl.Cluster) -> None:
+    cluster.create_topic("views")
+    send(cluster, range(0, 20_001, 500))
+    inputs = {"events": sl.rows("in", time="ts"), "views": sl.rows("views", time="ts", after="5s", schema=TIMES)}
+    found = run(cluster, lambda events, views: copy(events), inputs=inputs, idle="0s", batch_rows=10, memory=6000)
+    assert found == list(range(0, 15_000, 500))
+
+
+def test_a_partition_with_unread_records_is_never_idle(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [*range(0, 900, 100), 5000])
+    send(cluster, [4000, 5000], partition=1)
+    assert run(cluster, idle="0s", batch_rows=4) == [*range(0, 900, 100), 4000]
+
+
+def test_a_partition_with_an_open_transaction_is_never_idle(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 5000])
+    send(cluster, [100], partition=1)
+    with cluster.producer(transactional_id="slow") as producer, producer.transaction():
+        producer.send("in", {"ts": 200}, partition=1).result()
+        assert run(cluster, idle="0s") == []
+    settle(cluster, "slow")
+    assert run(cluster, idle="0s") == [100, 100, 200]
+
+
+def test_a_partition_that_ends_in_aborted_records_is_read_to_its_end(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 5000])
+    send(cluster, [200], partition=1)
+    with cluster.producer(transactional_id="t") as producer, suppress(CrashError), producer.transaction():
+        producer.send("in", {"ts": 300}, partition=1).result()
+        raise CrashError
+    settle(cluster, "t")
+    assert pipeline(cluster).run(until="latest") == sl.PipelineStatus(read=3, lag=0)
+    assert run(cluster, idle="0s") == [100, 200]
+
+
+def test_a_row_of_the_year_2099_closes_no_window_and_holds_no_offset(cluster: sl.Cluster) -> None:
+    send(cluster, [4_070_908_800_000, None, 100, 1500])
+    assert run(cluster) == [100]
+    assert reasons(cluster) == ["more than 5 minutes ahead of the record's timestamp", "no time"]
+    cluster.admin().delete_records({sl.TopicPartition("in", 0): 3})
+    send(cluster, [2000])
+    assert run(cluster) == [100, 1500]
+
+
+def test_a_late_row_is_still_late_after_a_restart(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [5000, 100])
+    send(cluster, [200], partition=1)
+    assert run(cluster) == []
+    send(cluster, [5000], partition=1)
+    assert run(cluster) == [200]
+    assert reasons(cluster) == ["late"]
+
+
+def test_nothing_is_doubled_after_the_offsets_of_the_group_are_gone(cluster: sl.Cluster) -> None:
+    send(cluster, [100, 1500])
+    assert run(cluster) == [100]
+    until("the group has the offsets", lambda: cluster.topic("in").scan(sl.committed("p")).count() == 0)
+    cluster.admin().delete_groups(["p"])
+    send(cluster, [2000])
+    assert run(cluster) == [100, 1500]
+
+
+def test_a_new_process_fences_the_old_one_which_says_why(cluster: sl.Cluster) -> None:
+    send(cluster, [100, 1500])
+
+    def overtaken(events: Any) -> Any:
+        assert run(cluster) == [100]
+        return copy(events)
+
+    with pytest.raises(sl.PipelineError, match="was started or reset elsewhere"):
+        run(cluster, overtaken)
+    assert run(cluster) == [100]
+
+
+def test_an_old_process_does_not_fence_the_new_one_when_it_retries(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def overtaken(*_: Any, **__: Any) -> None:
+        monkeypatch.undo()
+        assert run(cluster) == [100]
+        raise sl.errors.NotEnoughReplicasError("for the test")
+
+    send(cluster, [100, 1500])
+    monkeypatch.setattr("strandline._pipelines.store.Store._send", overtaken)
+    with pytest.raises(sl.PipelineError, match="was started or reset elsewhere"):
+        run(cluster)
+
+
+def test_it_continues_after_an_error_that_may_pass(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def failing(*_: Any, **__: Any) -> None:
+        monkeypatch.undo()
+        raise sl.errors.NotEnoughReplicasError("for the test")
+
+    send(cluster, [100, 1500])
+    monkeypatch.setattr("strandline._pipelines.store.Store._send", failing)
+    assert run(cluster) == [100]
+
+
+@pytest.mark.parametrize("change", ["deleted", "created again", "window"])
+def test_a_state_that_cannot_be_continued_names_reset(cluster: sl.Cluster, change: str) -> None:
+    send(cluster, [100, 1500])
+    assert run(cluster) == [100]
+    if change == "deleted":
+        cluster.admin().delete_records({sl.TopicPartition("in", 0): 2})
+    elif change == "created again":
+        cluster.topic("in").delete()
+        cluster.create_topic("in")
+    send(cluster, [4000, 6000, 6001])
+    window = "2s" if change == "window" else "1s"
+    with pytest.raises(sl.PipelineError, match=r"reset\(\) forgets its state"):
+        run(cluster, window=window)
+    pipeline(cluster).reset(start="latest")
+    send(cluster, [8000, 10_000])
+    assert run(cluster, window=window) == [100, 8000]
+
+
+def test_added_partitions_are_read_from_their_beginning(cluster: sl.Cluster) -> None:
+    send(cluster, [1])
+    assert run(cluster, window=None, start="latest") == []
+    cluster.admin().create_partitions("in", 2)
+    send(cluster, [2], partition=1)
+    assert run(cluster, window=None, start="latest") == [2]
+
+
+def test_a_retention_shorter_than_the_window_is_refused(cluster: sl.Cluster) -> None:
+    cluster.create_topic("in", retention_ms=60_000)
+    with pytest.raises(sl.PipelineError, match=r"retention\.ms of topic in is 60000"):
+        run(cluster, window="1h")
+
+
+def test_the_output_is_sorted_and_has_the_time_of_writing(cluster: sl.Cluster) -> None:
+    send(cluster, [2100, 100, 1100, 9000])
+    began = cluster.topic("in").scan().to_pyarrow()["timestamp"][0].as_py()
+    pipeline(cluster, "SELECT window_start FROM events ORDER BY ts DESC", lateness="5s").run(until="latest")
+    assert min(cluster.topic("out").scan().to_pyarrow()["timestamp"].to_pylist()) >= began
+    inputs = {"out": sl.rows("out", time="window_start")}
+    second = cluster.pipeline("q", "SELECT window_start FROM out", inputs=inputs, window="1s", output="end")
+    assert second.run(until="latest") == sl.PipelineStatus(read=3, written=2, closed=2000)
+
+
+@pytest.mark.parametrize("kind", [CrashError, KeyboardInterrupt])
+def test_an_exception_commits_nothing_and_has_the_offsets(cluster: sl.Cluster, kind: type[BaseException]) -> None:
+    def failing(events: pa.Table) -> None:
+        raise kind
+
+    send(cluster, [100, 1500, 0])
+    with pytest.raises(kind) as raised:
+        run(cluster, failing)
+    assert "in-0 from 0 to 3" in raised.value.__notes__[0]
+    with pytest.raises(kind):
+        pipeline(cluster, failing).start().wait(60)
+    assert written(cluster) == reasons(cluster) == []
+    assert run(cluster) == [100]
+    assert reasons(cluster) == ["late"]
+
+
+def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cluster) -> None:
+    types = []
+
+    def noting(events: pa.Table) -> pa.Table:
+        types.append(events.schema)
+        return copy(events)
+
+    send(cluster, [1])
+    again = pipeline(cluster, noting, inputs={"events": "in"}, window=None)
+    first = again.start()
+    until("the rows are written", lambda: first.status().written == 1)
+    assert "<td>1</td>" in first._repr_html_()
+    with cluster.producer() as producer, again.start() as second:
+        assert not first.running
+        producer.send("in", {"other": "text"}, partition=0)
+        until("the rows are written", lambda: second.status().written == 1)
+    assert types[0] == types[1]
+    assert repr(second) == "Pipeline 'p': stopped; 1 read, 1 written, 0 rejected, lag 0"
