@@ -50,6 +50,7 @@ def rows(
     Parameters
     ----------
     topic : str
+        The name of the topic.
     time : str, default "timestamp"
         The column with each row's time: a timestamp, a date, ISO 8601 or milliseconds since 1970. By default the
         record's timestamp.
@@ -68,12 +69,14 @@ def table(topic: str, *, key: str = "key", key_format: str = "binary", **options
     Parameters
     ----------
     topic : str
+        The name of the topic.
     key : str, default "key"
         The column with the key. If the values have no such field, it is the record's key.
     key_format : str, optional
         The format of the records' keys if they are no text, as `key` of `Topic.scan`: "int64", "schema" and others.
     **options
-        As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output, needs a `schema`.
+        As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output,
+        needs a `schema`.
     """
     if options.get("errors") in ("reject", "column"):
         sentence = f'errors of table {topic} is {options["errors"]!r}: it must be "raise" or "null"'
@@ -162,7 +165,7 @@ class Pipeline:
         )
         self._given_client = client
         # Each run has its own, because a connection of DuckDB is for one thread.
-        self._query = lambda: Query(self._spec)
+        self._query: Callable[[], Query] = lambda: Query(self._spec)
         self._kinds = self._query().kinds
 
     @property
@@ -213,6 +216,8 @@ class Pipeline:
         ----------
         frames : dict of str to frame
             One for each input. Its rows count as one partition, in their order.
+        frame, check
+            As in `preview`.
 
         Examples
         --------
@@ -238,7 +243,7 @@ class Pipeline:
         results = {
             topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), *inputs, check).items()
         }
-        return results[self._spec.output] if [*results] == [self._spec.output] else results
+        return results[str(self._spec.output)] if [*results] == [self._spec.output] else results
 
     def run(self, until: Literal["latest"] | None = None) -> PipelineStatus:
         """Catch up, and then follow the inputs until Ctrl-C. A pipeline of this name that runs elsewhere is fenced.
@@ -300,5 +305,6 @@ class Pipeline:
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""
-        topics = dict.fromkeys(it.topic for it in (*self._spec.rows.values(), *self._spec.tables.values()))
+        inputs: list[Rows | Table] = [*self._spec.rows.values(), *self._spec.tables.values()]
+        topics = dict.fromkeys(it.topic for it in inputs)
         return f"<Pipeline {self.name!r}: {', '.join(topics)} to {self._spec.output or 'the topics of its results'}>"

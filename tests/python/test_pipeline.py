@@ -90,6 +90,12 @@ def test_a_table_has_the_last_row_of_each_key_also_after_a_restart(cluster: sl.C
     assert seen == [{"gone": 1.5, "empty": 2.5, "kept": 3.5}, *[{"empty": None, "kept": 4.5}] * 2]
 
 
+def test_a_table_without_a_topic_stops_it(cluster: sl.Cluster) -> None:
+    send(cluster, [1])
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="usres"):
+        run(cluster, "FROM events", window=None, inputs={"events": "in", "users": sl.table("usres")})
+
+
 def test_nan_in_the_own_output_is_null_before_and_after_a_restart(cluster: sl.Cluster) -> None:
     seen = []
 
@@ -192,6 +198,7 @@ def test_the_command_catches_up(
     assert "read=2, written=1" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
     send(cluster, [100, 1500])
     command = [sys.executable, "-c", "import sys, strandline_command as it; sys.exit(it.main())", "run"]

@@ -21,12 +21,13 @@ from support.pipelines import CrashError, settle
 SEEDS = range(60 if os.environ.get("STRANDLINE_SOAK") else 1)
 SIZE, LATENESS, MARGIN = 1000, 300, 700
 SCHEMA = pa.schema({"id": pa.int64(), "ts": pa.int64(), "who": pa.string(), "amount": pa.int64()})
-ACCEPTED = f"""FROM {{}} QUALIFY ts IS NOT NULL AND coalesce(ts >= (max(ts) OVER (PARTITION BY partition ORDER BY "offset"
+ACCEPTED = f"""FROM {{}} QUALIFY ts IS NOT NULL
+    AND coalesce(ts >= (max(ts) OVER (PARTITION BY partition ORDER BY "offset"
     ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) - {LATENESS}) // {SIZE} * {SIZE}, true)"""
 # The query of each job, and the topic and the margins of its second input.
 JOBS: dict[str, tuple[str, tuple[str, int, int] | None]] = {
     "window": (
-        "SELECT epoch_ms(window_start) AS at, who, median(amount) AS m, count(DISTINCT amount) AS n FROM a GROUP BY ALL",
+        "SELECT epoch_ms(window_start) t, who, median(amount) m, count(DISTINCT amount) n FROM a GROUP BY ALL",
         None,
     ),
     "join": (
@@ -47,7 +48,7 @@ def own() -> Iterator[sl.Cluster]:
 
 
 def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: int) -> Iterator[None]:
-    """Write a log in pieces. Partition 1 has few rows, and partition 2 has none until the last rows close the windows."""
+    """Write a log in pieces. Partition 1 has few rows, and partition 2 may be empty for long."""
     now, number = 100_000, 0
     with cluster.producer(transactional_id="feed", linger_ms=0) as producer:
         for _ in range(pieces):

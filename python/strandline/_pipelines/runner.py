@@ -113,6 +113,9 @@ class Steps:
         # The greatest clock when all lanes fell silent, and when that was.
         self.silence: tuple[int, float] | None = None
         self.committed_at = 0.0
+        # A table that is missing fails the start; later it would count as an error that may pass.
+        for name in spec.tables:
+            self._table_ends(name)
         self._check_retention()
         if "windows" not in state:
             for name in spec.rows:

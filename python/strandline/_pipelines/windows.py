@@ -220,11 +220,11 @@ class Windows:
         start = self.closed if self.closed is not None else self.span()[0]
         while start < end:
             stop = min(end, start + MOST_WINDOWS * size) if self.wants_empty else end
-            call = self.slice(start, stop)
+            found = self.slice(start, stop)
             self.closed = start = stop
             self._forget(stop)
-            if call is not None:
-                yield call
+            if found is not None:
+                yield found
 
     def span(self) -> tuple[int, int]:
         """Return the start of the first window with a held row, and the end of the last one."""
