@@ -9,6 +9,8 @@ import uuid
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
+import pyarrow as pa
+
 from strandline import errors
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition
 from strandline._pipelines.specs import PipelineError, PipelineStatus
@@ -16,8 +18,6 @@ from strandline._pipelines.store import Store, last_state, rejections
 from strandline._pipelines.windows import NEVER, Windows
 
 if TYPE_CHECKING:
-    import pyarrow as pa
-
     from strandline._pipelines.inputs import Ranges
     from strandline._pipelines.query import Query
     from strandline._pipelines.specs import Spec

@@ -39,22 +39,30 @@ def metrics(running: dict[str, LivePipeline]) -> str:
     return "\n".join(lines) + "\n"
 
 
+class _Server(ThreadingHTTPServer):
+    running: dict[str, LivePipeline]
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: _Server
+
+    def do_GET(self) -> None:
+        if self.path != "/metrics":
+            return self.send_error(404, "the metrics are at /metrics")
+        self.send_response(200)
+        self.send_header("Content-Type", "text/plain; version=0.0.4")
+        self.end_headers()
+        self.wfile.write(metrics(dict(self.server.running)).encode())
+        return None
+
+    def log_message(self, *_: object) -> None:
+        """Log no request."""
+
+
 def _serve(address: str, running: dict[str, LivePipeline]) -> None:
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            if self.path != "/metrics":
-                return self.send_error(404, "the metrics are at /metrics")
-            self.send_response(200)
-            self.send_header("Content-Type", "text/plain; version=0.0.4")
-            self.end_headers()
-            self.wfile.write(metrics(dict(running)).encode())
-            return None
-
-        def log_message(self, *_: object) -> None:
-            """Log no request."""
-
     host, _, port = address.rpartition(":")
-    server = ThreadingHTTPServer((host or "127.0.0.1", int(port)), Handler)
+    server = _Server((host or "127.0.0.1", int(port)), _Handler)
+    server.running = running
     print(f"metrics: http://{host or '127.0.0.1'}:{server.server_port}/metrics", flush=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
 
