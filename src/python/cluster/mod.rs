@@ -72,7 +72,7 @@ const OF_EACH: [&str; 8] = [
 ///     The folder for the data, in Apache Kafka's own layout. By default the data is in a temporary folder that is
 ///     deleted when the cluster is closed, and nothing waits for the disk.
 /// brokers : int, default 1
-///     The number of brokers, with node ids from 0. Several brokers replicate and elect leaders as Apache Kafka's do.
+///     One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
 ///     Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
 ///     data is in `broker-<id>` in the data dir.
 /// isolation : {"thread", "process"}, default "thread"
