@@ -27,7 +27,9 @@ impl Cluster {
         let healing = async move {
             let local = brokers.local();
             let ids = local.ids();
-            ids.iter().try_for_each(|id| local.resume_broker(*id))?;
+            for id in &ids {
+                local.resume_broker(*id)?;
+            }
             local.change_links(Links::heal).await;
             let refusals = std::mem::take(&mut *brokers.refusals.lock());
             for (id, fault) in refusals {
