@@ -123,7 +123,7 @@ def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
     trusted = {"ssl_ca_location": kafka.keys.pem("server")}
     cases = {
         "does not answer in TLS|may expect no TLS": ("PLAINTEXT", {"security_protocol": "SSL", **trusted}),
-        "authority that is not trusted": (
+        "CA that is not trusted": (
             "SSL",
             {"security_protocol": "SSL", "ssl_ca_location": kafka.keys.pem("other")},
         ),

@@ -292,13 +292,14 @@ def test_the_admin_client_is_awaited(cluster: sl.Cluster, run: Run[Any]) -> None
 
 
 def test_blocking_and_async_classes_have_the_same_methods() -> None:
-    plain = {"__enter__", "__exit__", "__iter__", "__next__"}
+    # These only raise an error that says what to write instead of confluent-kafka's call.
+    advice = {sl.Producer: {"poll", "produce", "init_transactions"}}
     for sync, later in (
         (sl.Producer, sl.AsyncProducer),
         (sl.Consumer, sl.AsyncConsumer),
         (sl.Admin, sl.AsyncAdmin),
     ):
-        names = {name for name in vars(sync) if not name.startswith("_")} - plain
+        names = {name for name in vars(sync) if not name.startswith("_")} - advice.get(sync, set())
         assert names == {name for name in vars(later) if not name.startswith("_")}
         for name in names:
             options = [inspect.signature(getattr(face, name)).parameters for face in (sync, later)]

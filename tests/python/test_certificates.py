@@ -146,7 +146,7 @@ def test_an_unusual_certificate_is_checked_like_any_other(made: Path, mutual: sl
     openssl(made, f"req -x509 {EC} -subj /CN=root -keyout false.key -out false.pem")
     port = mutual.bootstrap_servers.rpartition(":")[2]
     for servers, authority, sentence in [
-        (f"localhost:{port}", "false.pem", "authority that is not trusted"),
+        (f"localhost:{port}", "false.pem", "CA that is not trusted"),
         (f"127.0.0.1:{port}", "root.pem", r"not for 127\.0\.0\.1"),
     ]:
         config: dict[str, Any] = {"security_protocol": "SSL", "ssl_ca_location": made / authority, **own}

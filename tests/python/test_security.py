@@ -61,7 +61,7 @@ def test_errors_say_what_is_wrong(secure: sl.Cluster) -> None:
     untrusted = {key: value for key, value in config.items() if key != "ssl_truststore_certificates"}
     with sl.Cluster(tls=True) as elsewhere:
         untrusted["ssl_truststore_certificates"] = elsewhere.client_config()["ssl_truststore_certificates"]
-    assert "authority that is not trusted" in refused(sl.errors.TlsError, **untrusted)
+    assert "CA that is not trusted" in refused(sl.errors.TlsError, **untrusted)
     with sl.Cluster() as plain:
         config["bootstrap_servers"] = plain.bootstrap_servers
         assert "may expect no TLS" in refused(sl.errors.TlsError, **config)
