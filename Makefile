@@ -56,10 +56,15 @@ test: $(TOOLS) $(DEMO) peers engines chromium ## run all tests, including the co
 	$(SIDE_BY_SIDE) || { kill $$compiler; exit 1; }; \
 	wait $$compiler
 	$(PYTEST) -m 'alone and not long'
-	$(MAKE) --no-print-directory test-rust test-portable
+	$(MAKE) --no-print-directory test-rust
 
+# The tests of whole behaviours mostly wait, so those of the crates run meanwhile.
+test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: ## run the tests of the Rust code
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS-4} cargo test $(LOCKED) $(ALL)
+	cargo test $(LOCKED) $(ALL) --no-run
+	cargo test $(LOCKED) --package strandline --features test-util --no-fail-fast & whole=$$!; \
+	cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || { wait $$whole; exit 1; }; \
+	wait $$whole
 
 test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable
@@ -77,7 +82,7 @@ TIMES ?= 5
 soak: export STRANDLINE_SOAK = 1
 soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
 soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
-soak: $(TOOLS) $(DEMO) peers engines $(RELEASED)/.complete doc macos ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
+soak: $(TOOLS) $(DEMO) peers engines $(RELEASED)/.complete doc macos test-portable ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
 	$(PYTEST) -m 'soak or long' --timeout 3000; \

@@ -16,7 +16,7 @@ from support.apart import Disk, Network, apart
 from support.nodes import Node, Nodes, Ours, alive
 from support.traffic import TOPICS, Traffic, traffic
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.alone, pytest.mark.long]
 
 # How long the controller is suspended, in sessions: one pause ends just after they have expired, the other long after.
 PAUSES = (1.2, 2.0)

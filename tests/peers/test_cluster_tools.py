@@ -149,6 +149,7 @@ def play(request: pytest.FixtureRequest, tools: Tools) -> Callable[[Scenario], N
     return play
 
 
+@pytest.mark.long
 def test_topics_are_described_moved_and_led_while_a_broker_is_away(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("away", "abc", "bca")

@@ -71,6 +71,7 @@ def created(ran: Ran) -> tuple[str, str]:
     return found[1], found[2]
 
 
+@pytest.mark.long
 def test_kafkas_tool_manages_tokens(secure: Secure) -> None:
     def tokens(user: str, *args: str) -> Ran:
         return secure.java("delegation-tokens", secure.config(user), *args)

@@ -59,6 +59,7 @@ def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
     assert reported == ""
 
 
+@pytest.mark.long
 def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
     pytest.importorskip("pyright")
     config = {"typeCheckingMode": "strict", "reportMissingTypeStubs": False, "reportMissingModuleSource": False}

@@ -183,6 +183,7 @@ WAYS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS.keys())
 def test_nothing_leaks_over_many_rounds(way: str) -> None:
     script = textwrap.dedent(BEGIN) + textwrap.indent(textwrap.dedent(way), "    ") + textwrap.dedent(END)
