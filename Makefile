@@ -62,7 +62,7 @@ test: $(TOOLS) $(DEMO) peers engines chromium ## run all tests, including the co
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: ## run the tests of the Rust code
 	cargo test $(LOCKED) $(ALL) --no-run
-	cargo test $(LOCKED) --package strandline --features test-util --no-fail-fast & whole=$$!; \
+	cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast & whole=$$!; \
 	cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || { wait $$whole; exit 1; }; \
 	wait $$whole
 

@@ -393,6 +393,8 @@ fn with_epochs(topics: &[CurrentPartitions], member_epoch: i32) -> BTreeMap<(Uui
 
 #[cfg(test)]
 mod tests {
+    use strandline_protocol::Message;
+
     use super::*;
 
     #[test]
