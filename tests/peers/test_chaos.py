@@ -34,6 +34,7 @@ def test_the_check_accepts_a_missing_offset_and_nothing_else() -> None:
             assert_same("load-0", {1: 0, 2: None, 3: 2}, wrong)
 
 
+@pytest.mark.long
 @chaos.ours
 def test_restarts_and_failures_lose_nothing_and_cause_no_client_errors(tmp_path: Path, kind: type[Node]) -> None:
     dice = random.Random(chaos.SEED)

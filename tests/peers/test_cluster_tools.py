@@ -19,6 +19,8 @@ from support.three_ours import NAMES, Kafka, Ours, Three, named
 from support.tools import Tools
 from support.topics import at, fill
 
+pytestmark = pytest.mark.long
+
 Scenario = Callable[["Stand"], Transcript]
 
 
@@ -149,7 +151,6 @@ def play(request: pytest.FixtureRequest, tools: Tools) -> Callable[[Scenario], N
     return play
 
 
-@pytest.mark.long
 def test_topics_are_described_moved_and_led_while_a_broker_is_away(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("away", "abc", "bca")
@@ -308,7 +309,6 @@ def test_partitions_are_reassigned(play: Callable[[Scenario], None]) -> None:
     play(scenario)
 
 
-@pytest.mark.long
 def test_a_reassignment_is_throttled(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         topic = "throttled"
@@ -371,7 +371,6 @@ def test_a_reassignment_is_throttled(play: Callable[[Scenario], None]) -> None:
     play(scenario)
 
 
-@pytest.mark.long
 def test_an_unclean_leader_is_elected(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("unclean", "ab")
@@ -433,7 +432,6 @@ def test_configs_and_versions_of_brokers_are_described(play: Callable[[Scenario]
     play(scenario)
 
 
-@pytest.mark.long
 def test_replicas_are_verified(play: Callable[[Scenario], None]) -> None:
     def scenario(stand: Stand) -> Transcript:
         stand.create("same", "abc", "bca")

@@ -96,6 +96,7 @@ class Restart:
             raise
 
 
+@pytest.mark.long
 def test_clients_go_on_while_a_broker_restarts(client: sl.Client, three: KafkaCluster) -> None:
     # More records than are fetched ahead from the first partition.
     scanned = send(client, three, "three-stopped", 60_000, width=1_000)
