@@ -51,7 +51,7 @@ demo: $(DEMO) ## send a year of flights through three brokers, of which one is k
 	$(BIN)/strandline demo --brokers 3
 
 # The tests in Python mostly wait, so the Rust code's tests are compiled meanwhile, with what they leave of the cores.
-test: $(TOOLS) $(DEMO) peers engines chromium ## run all tests, including the comparison with Apache Kafka
+test: $(TOOLS) $(DEMO) peers engines chromium ## run the tests that are not marked long, including the comparison with Apache Kafka
 	nice -n 19 cargo test $(LOCKED) $(ALL) --no-run & compiler=$$!; \
 	$(SIDE_BY_SIDE) || { kill $$compiler; exit 1; }; \
 	wait $$compiler
