@@ -7,7 +7,7 @@
 //! | [`cells`], [`object`], [`factory`] | the decoders of columns |
 //! | [`notes`] | the decoders' notes about values that do not fit |
 //! | [`raw`] | the values of an object as they were written |
-//! | [`plain`] | a faster decoder of plain objects |
+//! | [`plain`], [`tokens`] | a faster decoder of plain objects |
 //!
 //! Each record's value must be one object. Plain objects are decoded one by one. After a value that is none, one decoder
 //! (arrow-json's tape) processes a thousand values at once. If the parser rejects them, they are parsed one by one to find
@@ -23,6 +23,7 @@ mod object;
 mod plain;
 pub mod raw;
 mod text;
+mod tokens;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Decodes plain objects without a tape: their fields are numbers, texts, true, false and null. That is several times as
 //! fast, and most records are such objects.
 //!
-//! It accepts only what it decodes to the same cells as the other decoders. For anything else, such as nested objects,
-//! misfits and mistakes, [`Plain::push`] returns false, and they decode the value.
+//! It accepts only what it decodes to the same cells as the other decoders. For anything else, such as columns of nested
+//! objects, misfits and mistakes, [`Plain::push`] returns false, and they decode the value.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,10 +13,13 @@ use arrow_schema::{ArrowError, DataType, SchemaRef};
 use memchr::memchr2;
 
 use super::number;
+use super::tokens::{Lead, Value};
 use crate::modes::Inferred;
 
 /// The number of fields from which their names are looked up in a hash table.
 const MANY: usize = 16;
+/// The largest number of fields whose order is remembered.
+const MAX_EXPECTED: usize = 4096;
 
 /// The cells of a column.
 enum Cells {
@@ -40,6 +43,8 @@ pub(super) struct Plain {
     schema: SchemaRef,
     columns: Vec<PlainColumn>,
     by_name: HashMap<Vec<u8>, usize>,
+    /// The fields of the last objects in their order, each with its column if it has one. Most objects have the same.
+    expected: Vec<(Lead, Option<usize>)>,
     /// Reads a double.
     double: fn(&str) -> Option<f64>,
     /// Whether a field without a column must be reported.
@@ -89,7 +94,7 @@ impl PlainColumn {
                 ends.push(i32::try_from(bytes.len()).ok()?);
             }
             (b'-' | b'0'..=b'9', Cells::Integers(cells)) => {
-                cells.push(number::integer(value.number()?)?.try_into().ok()?);
+                cells.push(value.short_integer().or_else(|| number::integer(value.number()?)?.try_into().ok())?);
             }
             (b'-' | b'0'..=b'9', Cells::Doubles(cells)) => cells.push(double(value.number()?)?),
             (b't', Cells::Booleans(cells)) => {
@@ -147,6 +152,7 @@ impl Plain {
             schema: schema.clone(),
             columns,
             by_name,
+            expected: Vec::new(),
             double: if inferred == Inferred::No { number::nearest } else { number::double },
             notes_others: inferred == Inferred::Fields,
             rows: 0,
@@ -162,43 +168,60 @@ impl Plain {
     /// Decodes a record's value. Returns false, and changes nothing, if it is not a plain object that fits the columns.
     #[inline]
     pub(super) fn push(&mut self, value: Option<&[u8]>) -> bool {
-        if value.is_some_and(|value| self.read(value).is_none()) {
+        let Some(filled) = value.map_or(Some(0), |value| self.read(value)) else {
             self.columns.iter_mut().for_each(|column| column.truncate(self.rows));
             return false;
-        }
+        };
         self.rows += 1;
         self.size += value.map_or(0, <[u8]>::len);
-        for column in self.columns.iter_mut().filter(|column| column.nulls.len() < self.rows) {
-            column.push_null();
+        if filled < self.columns.len() {
+            self.columns.iter_mut().filter(|column| column.nulls.len() < self.rows).for_each(PlainColumn::push_null);
         }
         true
     }
 
-    fn read(&mut self, value: &[u8]) -> Option<()> {
+    /// Reads an object. Returns how many columns it has filled.
+    fn read(&mut self, value: &[u8]) -> Option<usize> {
         let mut value = Value { text: std::str::from_utf8(value).ok()?, at: 0 };
         value.take(b'{')?;
-        let mut guess = 0;
-        let mut is_open = value.token()? != b'}';
-        while is_open {
-            let column = self.find(&mut value, guess)?;
-            value.take(b':')?;
+        let (mut filled, mut guess) = (0, 0);
+        for position in 0.. {
+            let column = match self.expected.get(position) {
+                Some((lead, column)) if lead.skip(&mut value) => *column,
+                _ if value.token()? == b'}' => break,
+                _ => self.read_lead(&mut value, position, guess)?,
+            };
             match column {
                 Some(index) => {
                     let column = &mut self.columns[index];
                     // Of two fields with the same name, the last one counts.
                     (column.nulls.len() == self.rows).then_some(())?;
                     column.read(&mut value, self.double)?;
-                    guess = index + 1;
+                    (filled, guess) = (filled + 1, index + 1);
                 }
-                None => value.skip()?,
-            }
-            is_open = value.token()? != b'}';
-            if is_open {
-                value.take(b',')?;
+                None => value.skip(0)?,
             }
         }
         value.take(b'}')?;
-        value.token().is_none().then_some(())
+        value.token().is_none().then_some(filled)
+    }
+
+    /// Reads up to the value of a field that was not expected, and expects it in the next object. Returns its column.
+    fn read_lead(&mut self, value: &mut Value<'_>, position: usize, guess: usize) -> Option<Option<usize>> {
+        let start = value.text.as_bytes().get(..value.at)?.trim_ascii_end().len();
+        if position > 0 {
+            value.take(b',')?;
+        }
+        let column = self.find(value, guess)?;
+        value.take(b':')?;
+        if position == self.expected.len() && position < MAX_EXPECTED {
+            self.expected.push(Default::default());
+        }
+        if let Some(expected) = self.expected.get_mut(position) {
+            expected.0.set(&value.text.as_bytes()[start..value.at]);
+            expected.1 = column;
+        }
+        Some(column)
     }
 
     /// Reads the name of a field. Returns its column, if it has one.
@@ -232,114 +255,5 @@ impl Plain {
         }
         let columns: Result<_, _> = self.columns.iter_mut().map(|column| column.take(rows)).collect();
         Some(columns.and_then(|columns| RecordBatch::try_new(self.schema.clone(), columns)))
-    }
-}
-
-/// A record's value, and the position in it. Each method returns `None` if something else follows.
-struct Value<'a> {
-    text: &'a str,
-    at: usize,
-}
-
-impl<'a> Value<'a> {
-    #[inline]
-    fn rest(&self) -> &'a [u8] {
-        self.text.as_bytes().get(self.at..).unwrap_or_default()
-    }
-
-    /// Skips whitespace, and returns the next byte.
-    #[inline]
-    fn token(&mut self) -> Option<u8> {
-        loop {
-            match *self.text.as_bytes().get(self.at)? {
-                b' ' | b'\n' | b'\r' | b'\t' => self.at += 1,
-                byte => return Some(byte),
-            }
-        }
-    }
-
-    #[inline]
-    fn take(&mut self, byte: u8) -> Option<()> {
-        let is_next = self.token()? == byte;
-        self.at += 1;
-        is_next.then_some(())
-    }
-
-    fn literal(&mut self, literal: &str) -> Option<()> {
-        let is_next = self.rest().starts_with(literal.as_bytes());
-        self.at += literal.len();
-        is_next.then_some(())
-    }
-
-    #[inline]
-    fn number(&mut self) -> Option<&'a str> {
-        let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E');
-        let start = self.at;
-        self.at += self.rest().iter().take_while(is_part).count();
-        let number = self.text.get(start..self.at)?;
-        // Only the other decoders use such a form, for words like NaN.
-        (number.as_bytes().get(1) != Some(&b'+')).then_some(number)
-    }
-
-    /// Appends a text without its quotes.
-    #[inline]
-    fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
-        self.at += 1;
-        loop {
-            let rest = self.rest();
-            let end = memchr2(b'"', b'\\', rest)?;
-            into.extend_from_slice(&rest[..end]);
-            self.at += end + 1;
-            if rest[end] == b'"' {
-                return Some(());
-            }
-            let character = self.escaped()?;
-            into.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        }
-    }
-
-    /// Returns the character of an escape sequence, without its backslash.
-    fn escaped(&mut self) -> Option<char> {
-        let kind = *self.rest().first()?;
-        self.at += 1;
-        Some(match kind {
-            b'"' | b'\\' | b'/' => kind.into(),
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                let first = self.unit()?;
-                let second = match first {
-                    0xD800..0xDC00 => {
-                        self.literal("\\u")?;
-                        Some(self.unit()?)
-                    }
-                    _ => None,
-                };
-                char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?
-            }
-            _ => return None,
-        })
-    }
-
-    /// Reads four hexadecimal digits.
-    fn unit(&mut self) -> Option<u16> {
-        let digits = self.text.get(self.at..self.at + 4)?;
-        self.at += 4;
-        digits.bytes().all(|digit| digit.is_ascii_hexdigit()).then(|| u16::from_str_radix(digits, 16).ok())?
-    }
-
-    /// Skips a value that is not an object or a list.
-    fn skip(&mut self) -> Option<()> {
-        match self.token()? {
-            b'"' => self.text(&mut Vec::new()),
-            b't' => self.literal("true"),
-            b'f' => self.literal("false"),
-            b'n' => self.literal("null"),
-            b'-' | b'0'..=b'9' => self.number().map(drop),
-            _ => None,
-        }
     }
 }
