@@ -9,7 +9,8 @@
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`FetchSource`]) |
 //! | `rows`, `column`, `headers`, `json`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
 //! | `maps` | maps without duplicate keys |
-//! | [`scan`] | a bounded snapshot, and the reader of its rows ([`Scan`], [`ScanReader`]) |
+//! | [`scan`] | a bounded snapshot ([`Scan`]) |
+//! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
 //! | `infer` | inferring the columns of JSON values |
 //! | [`schema_values`] | the columns of values with a schema in a registry |
@@ -47,9 +48,11 @@ pub mod json;
 mod maps;
 mod modes;
 mod objects;
+mod parallel;
 mod parts;
 pub mod plan;
 mod problems;
+mod reader;
 mod rows;
 pub mod scan;
 pub mod schema;
@@ -64,7 +67,8 @@ pub use fetch::FetchSource;
 pub use follow::Follow;
 pub use parts::ScanParts;
 pub use plan::{TableOptions, TablePlan};
-pub use scan::{Scan, ScanOptions, ScanReader};
+pub use reader::{Progress, ScanReader};
+pub use scan::{Scan, ScanOptions};
 pub use schema::{Binary, Column, Decoding, Shape};
 pub use schema_values::catalog::{Form, ValueSchemas};
 pub use send::TableSender;

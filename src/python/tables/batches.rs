@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 
-use strandline::arrow::scan::Progress;
-use strandline::arrow::{Scan, ScanError, ScanReader};
+use strandline::arrow::{Progress, Scan, ScanError, ScanReader};
 
 use crate::runtime;
 use crate::runtime::{Apart, Home, errors};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use strandline_arrow::scan::ScanReader;
+use strandline_arrow::ScanReader;
 use strandline_arrow::source::PartitionRange;
 use strandline_arrow::{Binary, FetchSource, Scan, ScanOptions, Shape};
 use strandline_client::admin::Admin;

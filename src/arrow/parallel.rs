@@ -1,0 +1,101 @@
+//! Cuts chunks of a log into parts, and converts the parts on all cores.
+
+use std::num::NonZero;
+use std::ops::Range;
+use std::panic::resume_unwind;
+use std::sync::{Arc, LazyLock};
+use std::thread;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strandline_client::consumer::batch::Aborted;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_record::batches;
+
+use super::ScanError;
+use super::rows::Rows;
+
+/// The largest number of threads for one scan. With more, reading the log is the limit.
+const MAX_THREADS: usize = 16;
+
+/// Consecutive record batches of a partition, and the offsets to read of them.
+pub(super) struct Slice {
+    pub(super) partition: Arc<TopicPartition>,
+    pub(super) range: Range<Offset>,
+    pub(super) bytes: Bytes,
+    pub(super) aborted: Option<Aborted>,
+}
+
+/// How much more a part takes.
+pub(super) struct Room {
+    pub(super) bytes: usize,
+    pub(super) rows: usize,
+}
+
+impl Room {
+    pub(super) fn is_used(&self) -> bool {
+        self.bytes == 0 || self.rows == 0
+    }
+}
+
+impl Slice {
+    pub(super) fn add_to(mut self, rows: &mut Rows<'_>) -> Result<(), ScanError> {
+        rows.add(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
+    }
+
+    /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
+    /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
+    pub(super) fn split_off(&mut self, room: &mut Room) -> Option<Slice> {
+        let mut kept = 0;
+        for batch in batches(&self.bytes).map_while(Result::ok) {
+            if room.is_used() && self.aborted.is_none() {
+                break;
+            }
+            kept += batch.size_in_bytes();
+            room.bytes = room.bytes.saturating_sub(batch.size_in_bytes());
+            room.rows = room.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
+        }
+        if !room.is_used() || self.aborted.is_some() || kept == self.bytes.len() {
+            return None;
+        }
+        let bytes = self.bytes.split_off(kept);
+        Some(Slice { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
+    }
+}
+
+/// Returns the number of threads that convert parts.
+pub(super) fn threads() -> usize {
+    static THREADS: LazyLock<usize> =
+        LazyLock::new(|| thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS));
+    *THREADS
+}
+
+/// Converts all parts, on this thread and on others, and returns the results in the order of the parts.
+pub(super) fn map<P: Send, R: Send>(parts: Vec<P>, convert: impl Fn(P) -> R + Sync) -> Vec<R> {
+    let others = threads().min(parts.len()).saturating_sub(1);
+    let waiting = Mutex::new(parts.into_iter().enumerate());
+    let next = || waiting.lock().next();
+    let work = || std::iter::from_fn(next).map(|(index, part)| (index, convert(part))).collect::<Vec<_>>();
+    let mut done = thread::scope(|scope| {
+        // If the system refuses a thread, the others convert its parts.
+        let start = |_| thread::Builder::new().name("strandline-scan".to_owned()).spawn_scoped(scope, work).ok();
+        let started: Vec<_> = (0..others).filter_map(start).collect();
+        let mut done = work();
+        done.extend(started.into_iter().flat_map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))));
+        done
+    });
+    done.sort_by_key(|(index, _)| *index);
+    done.into_iter().map(|(_, result)| result).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_are_in_the_order_of_the_parts() {
+        for count in [0, 1, 2, 1_000] {
+            assert_eq!(map((0..count).collect(), |part| part * 2), (0..count).map(|part| part * 2).collect::<Vec<_>>());
+        }
+    }
+}
