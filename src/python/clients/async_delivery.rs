@@ -20,9 +20,9 @@ use strandline::client;
 use strandline::client::producer::record_queue::Taken;
 use strandline::client::producer::{Delivered, Delivery as Sent};
 
-use crate::clients::delivery::{RecordMetadata, outcome, reduce};
+use crate::clients::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
 use crate::runtime;
-use crate::runtime::awaitable::Settle;
+use crate::runtime::awaitable::{Awaiting, Settle, running_loop};
 use crate::runtime::convert::untracked;
 use crate::runtime::coroutine::thrown;
 use crate::runtime::{Home, errors};
@@ -391,17 +391,18 @@ struct Group {
 
 /// The most recently joined groups: the next delivery usually belongs to one of them.
 #[derive(Default)]
-pub(crate) struct Groups(Mutex<Vec<Arc<Group>>>);
+struct Groups(Mutex<Vec<Arc<Group>>>);
 
 const GROUPS_LIMIT: usize = 16;
 
 /// Settles `it`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
 /// the topic's line calls it too. While the interpreter exits it does nothing.
 fn join(it: Py<AsyncDelivery>) {
-    let (Ok(sent), Ok(awaiting)) = (it.get().sent.get(), runtime::awaiting()) else { return };
+    let (Ok(awaiting), Ok(groups)) = (runtime::local::<Awaiting>(), runtime::local::<Groups>()) else { return };
+    let Ok(sent) = it.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
-    let mut recent = awaiting.groups.0.lock();
+    let mut recent = groups.0.lock();
     let fits = |group: &&Arc<Group>| {
         let first = group.first.get();
         let same = |first: &Sent| first.same_batch(&sent);
@@ -411,7 +412,7 @@ fn join(it: Py<AsyncDelivery>) {
         group.others.lock().push(it);
         return;
     }
-    let group = Arc::new(Group { first: it, others: Mutex::default(), groups: &awaiting.groups });
+    let group = Arc::new(Group { first: it, others: Mutex::default(), groups });
     let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
     recent.push(group.clone());
     drop(recent);
@@ -450,5 +451,23 @@ impl Settle for Group {
             result = result.and(AsyncDelivery::settle(it.bind(py)));
         }
         result
+    }
+}
+
+#[pymethods]
+impl Delivery {
+    fn __await__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let event_loop = running_loop(py)?;
+        match &self.0 {
+            Progress::Sent(sent) => {
+                Ok(Bound::new(py, AsyncDelivery::new(event_loop.unbind(), Some(sent.get()?.clone())))?.into_any())
+            }
+            Progress::Known(known) => {
+                let future = event_loop.call_method0("create_future")?;
+                let failed = !known.bind(py).is_instance_of::<RecordMetadata>();
+                future.call_method1(if failed { "set_exception" } else { "set_result" }, (known,))?;
+                future.call_method0("__await__")
+            }
+        }
     }
 }

@@ -9,9 +9,8 @@ use pyo3::types::PyType;
 use strandline::client::producer::{Delivered, Delivery as Sent};
 use strandline::common::ids::{Offset, Timestamp};
 
-use crate::clients::async_delivery::AsyncDelivery;
 use crate::runtime;
-use crate::runtime::{Home, awaitable, convert, errors};
+use crate::runtime::{Home, convert, errors};
 
 /// The topic, partition, offset and timestamp of a record that was sent.
 ///
@@ -88,9 +87,9 @@ impl From<Delivered> for RecordMetadata {
 /// ...     delivery.result(timeout=10).offset
 /// 0
 #[pyclass(frozen, module = "strandline")]
-pub(crate) struct Delivery(DeliveryState);
+pub(crate) struct Delivery(pub(super) Progress);
 
-enum DeliveryState {
+pub(super) enum Progress {
     Sent(Home<Sent>),
     /// The result in another process: a `RecordMetadata`, or an exception.
     Known(Py<PyAny>),
@@ -99,7 +98,7 @@ enum DeliveryState {
 impl Delivery {
     #[inline]
     pub(crate) fn new(sent: Sent) -> Delivery {
-        Delivery(DeliveryState::Sent(Home::new("delivery", sent)))
+        Delivery(Progress::Sent(Home::new("delivery", sent)))
     }
 }
 
@@ -144,8 +143,8 @@ impl Delivery {
     #[pyo3(signature = (timeout=None))]
     fn result(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<RecordMetadata>> {
         let sent = match &self.0 {
-            DeliveryState::Sent(sent) => sent.get()?,
-            DeliveryState::Known(known) => {
+            Progress::Sent(sent) => sent.get()?,
+            Progress::Known(known) => {
                 let known = known.bind(py);
                 return match known.cast::<RecordMetadata>() {
                     Ok(metadata) => Ok(metadata.clone().unbind()),
@@ -166,43 +165,28 @@ impl Delivery {
     /// Return whether the result of the record is known.
     fn done(&self) -> PyResult<bool> {
         match &self.0 {
-            DeliveryState::Sent(sent) => Ok(sent.get()?.is_done()),
-            DeliveryState::Known(_) => Ok(true),
-        }
-    }
-
-    fn __await__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let event_loop = awaitable::running_loop(py)?;
-        match &self.0 {
-            DeliveryState::Sent(sent) => {
-                Ok(Bound::new(py, AsyncDelivery::new(event_loop.unbind(), Some(sent.get()?.clone())))?.into_any())
-            }
-            DeliveryState::Known(known) => {
-                let future = event_loop.call_method0("create_future")?;
-                let failed = !known.bind(py).is_instance_of::<RecordMetadata>();
-                future.call_method1(if failed { "set_exception" } else { "set_result" }, (known,))?;
-                future.call_method0("__await__")
-            }
+            Progress::Sent(sent) => Ok(sent.get()?.is_done()),
+            Progress::Known(_) => Ok(true),
         }
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Py<PyAny>,))> {
         match &self.0 {
-            DeliveryState::Sent(sent) => reduce(py, sent.get()?.result()),
-            DeliveryState::Known(known) => Ok((py.get_type::<Delivery>().getattr("_known")?, (known.clone_ref(py),))),
+            Progress::Sent(sent) => reduce(py, sent.get()?.result()),
+            Progress::Known(known) => Ok((py.get_type::<Delivery>().getattr("_known")?, (known.clone_ref(py),))),
         }
     }
 
     #[classmethod]
     #[pyo3(name = "_known")]
     fn known(_class: &Bound<'_, PyType>, known: Py<PyAny>) -> Delivery {
-        Delivery(DeliveryState::Known(known))
+        Delivery(Progress::Known(known))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
         match &self.0 {
-            DeliveryState::Sent(sent) => Ok(format!("<Delivery {}>", shown(sent.get()?))),
-            DeliveryState::Known(known) => Ok(format!("<Delivery {}>", known.bind(py).repr()?)),
+            Progress::Sent(sent) => Ok(format!("<Delivery {}>", shown(sent.get()?))),
+            Progress::Known(known) => Ok(format!("<Delivery {}>", known.bind(py).repr()?)),
         }
     }
 }

@@ -19,7 +19,6 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use tokio::task::AbortHandle;
 
-use crate::clients::async_delivery::Groups;
 use crate::runtime;
 use crate::runtime::Home;
 
@@ -44,8 +43,6 @@ pub(crate) trait Settle: Send + Sync {
 pub(crate) struct Awaiting {
     /// Finished futures, for the thread that notifies Python.
     ready: Mutex<Vec<Arc<dyn Settle>>>,
-    /// The groups of deliveries whose batches are awaited.
-    pub(crate) groups: Groups,
 }
 
 impl Awaiting {
@@ -165,7 +162,7 @@ impl<T: Send + 'static> Running<T> {
         let event_loop = running_loop(py)?;
         let awaited = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
         let end = Arc::new(End { event_loop: event_loop.unbind(), future: awaited, output: Mutex::new(None) });
-        let notifier = Notifier(end.clone(), runtime::awaiting()?);
+        let notifier = Notifier(end.clone(), runtime::local()?);
         let task = async move {
             let output = future.await;
             *notifier.0.output.lock() = Some(output);

@@ -16,7 +16,15 @@ use strandline::common::datetime;
 use strandline::common::ids::{NodeId, Timestamp};
 
 use crate::runtime::errors;
-use crate::runtime::tokens::is_provider;
+
+/// The names of the argument with a callable for tokens: those of other clients.
+pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
+    ["sasl_oauth_token_provider", "sasl.oauth.token.provider", "oauth_cb", "oauth.cb"];
+
+/// Returns whether a config key is the argument with a callable for tokens.
+pub(crate) fn is_provider(name: &str) -> bool {
+    TOKEN_PROVIDERS.contains(&name)
+}
 
 /// The seconds since 1970 that look like a time: from 2001 to 2103.
 pub(crate) const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;

@@ -20,6 +20,7 @@ pub(crate) mod signals;
 pub(crate) mod tokens;
 pub(crate) mod types;
 
+use std::any::Any;
 use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
@@ -31,8 +32,6 @@ use parking_lot::Mutex;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
-
-use crate::runtime::awaitable::Awaiting;
 
 /// The longest delay before Ctrl-C is handled.
 const TICK: Duration = Duration::from_millis(100);
@@ -46,7 +45,8 @@ struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     open: Registry,
-    awaiting: Awaiting,
+    /// The values of [`local`].
+    locals: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
 }
 
 static CURRENT: AtomicPtr<Process> = AtomicPtr::new(std::ptr::null_mut());
@@ -162,7 +162,7 @@ fn start() -> PyResult<&'static Process> {
         handle,
         runtime: Mutex::new(Some(runtime)),
         open: Registry::default(),
-        awaiting: Awaiting::default(),
+        locals: Mutex::default(),
     }));
     let new = std::ptr::from_ref(process).cast_mut();
     // If two threads are first at the same time, one runtime is used, and the other stays idle.
@@ -188,11 +188,17 @@ pub(crate) fn handle() -> PyResult<&'static Handle> {
     }
 }
 
-/// Returns the futures that this process's event loops wait for.
-pub(crate) fn awaiting() -> PyResult<&'static Awaiting> {
+/// Returns this process's only value of a type. Unlike a static, it begins again in the child of a fork.
+pub(crate) fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     handle()?;
     let started = process().ok_or_else(|| PyRuntimeError::new_err("strandline was not started"))?;
-    Ok(&started.awaiting)
+    let mut locals = started.locals.lock();
+    if let Some(known) = locals.iter().copied().find_map(<dyn Any + Send + Sync>::downcast_ref) {
+        return Ok(known);
+    }
+    let new: &'static T = Box::leak(Box::default());
+    locals.push(new);
+    Ok(new)
 }
 
 /// Registers `it` to be closed at the interpreter's exit, if it still exists then.

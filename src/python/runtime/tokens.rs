@@ -14,16 +14,8 @@ use strandline::security::token::{Fetching, Token, TokenError, TokenSource};
 
 use crate::runtime::convert;
 
-/// The names of the argument: that of the other Python clients, and confluent-kafka's.
-const NAMES: [&str; 4] = ["sasl_oauth_token_provider", "sasl.oauth.token.provider", "oauth_cb", "oauth.cb"];
-
 /// Numbers from here on are milliseconds since 1970; smaller ones are seconds.
 const MILLISECONDS: f64 = 1e11;
-
-/// Returns whether a config key is the argument with the callable.
-pub(crate) fn is_provider(name: &str) -> bool {
-    NAMES.contains(&name)
-}
 
 /// A callable that returns tokens, or an object with a method `token`.
 pub(crate) struct Provider(Arc<Py<PyAny>>);
@@ -41,7 +33,7 @@ impl Provider {
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Option<Arc<Provider>>> {
         for given in keywords.into_iter().chain(config) {
-            for name in NAMES {
+            for name in convert::TOKEN_PROVIDERS {
                 if let Some(provider) = given.get_item(name)?.filter(|provider| !provider.is_none()) {
                     return Provider::new(name, &provider).map(Some);
                 }

@@ -11,7 +11,7 @@ use strandline::config::adopt::{Adopted, Origin, adopt, is_foreign};
 use strandline::config::{Scope, properties};
 use strandline::security::files;
 
-use crate::runtime::tokens::is_provider;
+use crate::runtime::convert::is_provider;
 use crate::runtime::{convert, errors};
 
 /// The argument `config` of a client: a dict, or the content of a properties file.
