@@ -1,0 +1,161 @@
+"""What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
+
+pipelines.py [--events COUNT] [--quix PYTHON]     PYTHON is the interpreter of an environment with `quixstreams`
+
+Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
+runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets a tenth of
+the events.
+"""
+
+import argparse
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+JOBS = {
+    "filter": "SELECT id, ts, user, amount * 2 AS doubled FROM events WHERE kind = 'view'",
+    "window": "SELECT window_start, user, sum(amount) AS total, count(*) AS n FROM events GROUP BY ALL",
+    "join": "SELECT id, ts, user, amount, country FROM events LEFT JOIN users USING (user)",
+}
+FEW = 1_000
+START = 1_700_000_000_000
+
+
+def ours(bootstrap: str, job: str, topic: str, _count: int) -> None:
+    """Run a job to the end of its input."""
+    import strandline as sl
+
+    inputs = {"events": sl.rows(topic, time="ts")} | ({"users": sl.table("users", key="user")} if job == "join" else {})
+    windows = {"window": "1m", "lateness": "5s"} if job == "window" else {}
+    name = f"ours-{job}-{topic}"
+    status = sl.connect(bootstrap).pipeline(name, JOBS[job], inputs=inputs, output=name, **windows).run(until="latest")
+    assert status.rejected == 0, status
+
+
+def quix(bootstrap: str, job: str, topic: str, count: int) -> None:
+    """Run the same job with Quix Streams, until it has read `count` events."""
+    from quixstreams import Application
+    from quixstreams.dataframe.windows import Count, Sum
+
+    name, seen = f"quix-{job}-{topic}", [0]
+    with tempfile.TemporaryDirectory() as state:
+        options = {"auto_offset_reset": "earliest", "processing_guarantee": "exactly-once", "loglevel": "ERROR"}
+        app = Application(bootstrap, consumer_group=name, state_dir=state, **options)
+
+        def stop_at_end(_: object) -> None:
+            seen[0] += 1
+            if seen[0] == count:
+                app.stop()
+
+        events = app.dataframe(app.topic(topic, timestamp_extractor=lambda value, *_: value["ts"])).update(stop_at_end)
+        if job == "filter":
+            events = events.filter(lambda row: row["kind"] == "view")
+            events = events.apply(
+                lambda row: {it: row[it] for it in ("id", "ts", "user")} | {"doubled": row["amount"] * 2}
+            )
+        elif job == "window":
+            windows = events.tumbling_window(60_000, grace_ms=5_000).agg(total=Sum("amount"), n=Count())
+            events = windows.final(closing_strategy="partition")
+        else:
+            users = app.dataframe(app.topic("users", timestamp_extractor=lambda *_: START - 60_000))
+            events = events.join_asof(users, how="left", on_merge="keep-left")
+        events.to_topic(app.topic(name))
+        app.run()
+
+
+def cost(python: str, *arguments: object) -> tuple[float, float]:
+    """Return the CPU seconds and the largest memory in MB of a job's process."""
+    process = subprocess.Popen([python, __file__, "--job", *map(str, arguments)])
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    assert process.returncode == 0, arguments
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1e3
+
+
+def fill(bootstrap: str, _job: str, topic: str, count: int) -> None:
+    """Create a topic of events. This has a process of its own, because a child's memory begins at its parent's."""
+    import polars as pl
+
+    import strandline as sl
+
+    with sl.connect(bootstrap) as client, client.producer(linger_ms=5) as producer:
+        client.create_topic(topic, partitions=4)
+        for first in range(0, count, 1_000_000):
+            number = pl.int_range(first, min(count, first + 1_000_000))
+            events = pl.select(
+                id=number,
+                ts=START + number - (number.hash(1) % 2_000).cast(pl.Int64),
+                user=pl.format("u{}", number.hash(2) % 1_000),
+                kind=pl.when(number % 2 == 0).then(pl.lit("view")).otherwise(pl.lit("click")),
+                amount=number.hash(3) % 10_000 / 100,
+                page=pl.format("/page/{}", number.hash(4) % 100),
+            )
+            producer.send_table(topic, events, key="user", keep_key=True)
+
+
+def latencies(bootstrap: str) -> list[float]:
+    """Return the milliseconds from sending a row until a reader of the output has it, for 100 rows."""
+    import strandline as sl
+
+    found = []
+    with sl.connect(bootstrap) as client, client.producer(linger_ms=0) as producer:
+        output = client.create_topic("quick-out").stream("earliest", max_wait=0)
+        producer.send("quick", {"n": -1}).result()
+        with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
+            next(output)
+            for number in range(100):
+                # The rows arrive at all points of a step.
+                time.sleep(number % 20 / 200)
+                began = time.perf_counter()
+                producer.send("quick", {"n": number})
+                next(output)
+                found.append(1e3 * (time.perf_counter() - began))
+    return found
+
+
+def main(count: int, peer: str | None) -> None:
+    """Print the table."""
+    import strandline as sl
+
+    with sl.Cluster() as cluster:
+        bootstrap = cluster.bootstrap_servers
+        cluster.create_topic("users", partitions=4)
+        with cluster.producer() as producer:
+            users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
+            producer.send_table("users", users, key="user", keep_key=True)
+        for events in {FEW, count // 10, count, 10 * count}:
+            cost(sys.executable, "fill", bootstrap, "-", f"events-{events}", events)
+
+        def run(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
+            return cost(python, kind, bootstrap, job, f"events-{events}", events)
+
+        def per_million(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
+            cpu, memory = run(python, kind, job, events)
+            return (cpu - run(python, kind, job, FEW)[0]) * 1e6 / (events - FEW), memory
+
+        print("| job | CPU s a million events | Quix Streams | times better | memory, MB | with ten times the events |")
+        print("|---|---|---|---|---|---|")
+        for job in JOBS:
+            cpu, memory = per_million(sys.executable, "ours", job, count)
+            theirs = per_million(peer, "quix", job, count // 10)[0] if peer else float("nan")
+            larger = run(sys.executable, "ours", job, 10 * count)[1]
+            print(
+                f"| {job} | {cpu:.2f} | {theirs:.1f} | {theirs / cpu:.0f} | {memory:.0f} | {larger:.0f} |", flush=True
+            )
+        took = latencies(bootstrap)
+        print(f"A row reaches the output after {statistics.median(took):.0f} ms, the slowest after {max(took):.0f} ms.")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--events", type=int, default=1_000_000)
+    parser.add_argument("--quix")
+    parser.add_argument("--job", nargs=5, help=argparse.SUPPRESS)
+    given = parser.parse_args()
+    if given.job:
+        {"ours": ours, "quix": quix, "fill": fill}[given.job[0]](*given.job[1:4], int(given.job[4]))
+    else:
+        main(given.events, given.quix)
