@@ -97,8 +97,20 @@ def of_tests() -> list[object]:
     ]
 
 
+def of_pipeline() -> list[object]:
+    """Compute the outputs of the notebook about pipelines with polars alone."""
+    with zipfile.ZipFile(demo.source()) as archive:
+        flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=6_000)
+    days = flights.group_by("origin", day=pl.col("time_hour").str.slice(0, 10))
+    days = days.agg(flights=pl.len().cast(pl.Int64), delay=pl.col("dep_delay").mean().round(1)).sort("day", "origin")
+    closed = days.filter(pl.col("day") < pl.col("day").max())
+    first = days.drop("day").head(3)
+    return [6_000, first, first, "Pipeline 'delays': COUNTS", (closed.height, closed["flights"].sum(), 0)]
+
+
 # The output of every cell that has one, because a notebook can run and still show wrong results.
 SHOWN = {"tour": of_tour, "replace_your_kafka_container": of_tests, "explore_a_data_dir": of_data_dir}
+SHOWN["pipeline"] = of_pipeline
 
 
 @functools.cache
@@ -109,6 +121,8 @@ def expected(path: Path) -> list[str]:
 def comparable(outputs: list[str]) -> list[str]:
     """Return the outputs without pictures, and without sizes on disk, which depend on how records were batched."""
     texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
+    # The counts of a running pipeline depend on when it is shown.
+    texts = [re.sub(r"^(Pipeline '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
     return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
 
