@@ -69,7 +69,7 @@ from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
 from strandline.scan import Scan, committed
-from strandline.stream import Stream
+from strandline.stream import Stream, merge
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -132,6 +132,7 @@ __all__ = [
     "committed",
     "connect",
     "errors",
+    "merge",
     "open_log",
     "rows",
     "table",

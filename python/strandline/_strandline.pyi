@@ -1492,6 +1492,8 @@ class Producer(_Producers):
         partition: int | str | None = None,
         timestamp: str | None = None,
         headers: str | None = None,
+        tombstones: str | None = None,
+        allow_nan: bool = False,
     ) -> SentTable:
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
@@ -1522,6 +1524,11 @@ class Producer(_Producers):
             The format of a value that is made of several columns. All but "json" need a schema registry: the value has
             the schema of the topic's subject if the columns fit into it, and otherwise one that is made from the
             columns and registered.
+        tombstones : str, optional
+            A column of booleans. A row with `True` becomes a record without a value, which deletes its key from a
+            compacted topic.
+        allow_nan : bool, default False
+            Whether "json" has `NaN` and `Infinity`, which scans and Python's `json` read, instead of null.
         timestamp : str, optional
             A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
             current time, which is also the default.
@@ -1686,6 +1693,8 @@ class AsyncProducer(_Producers):
         partition: int | str | None = None,
         timestamp: str | None = None,
         headers: str | None = None,
+        tombstones: str | None = None,
+        allow_nan: bool = False,
     ) -> _Later[SentTable]:
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
@@ -1693,7 +1702,7 @@ class AsyncProducer(_Producers):
 
         Parameters
         ----------
-        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers
+        topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan
             As in `Producer.send_table`, with the same result and errors.
 
         Examples
@@ -1747,8 +1756,8 @@ class _Transactions:
 
         Parameters
         ----------
-        consumer : Consumer or AsyncConsumer
-            With a `group_id` and `enable_auto_commit=False`.
+        consumer : Consumer, AsyncConsumer or Stream
+            With a `group_id`, and with `enable_auto_commit=False` or, for a stream, `commit=False`.
         offsets : dict or Message, optional
             As in `Consumer.commit`. By default the offsets after all returned messages; in a handler of
             `Consumer.process`, those of its partition with its message as done.
@@ -1801,7 +1810,9 @@ class Transaction(_Transactions):
     ...     [message.value for message in cluster.consumer("invoices", **options)]
     [b'invoice 1']
     """
-    def send_offsets(self, consumer: Consumer | AsyncConsumer, offsets: _Offsets | Message | None = None) -> None: ...
+    def send_offsets(
+        self, consumer: Consumer | AsyncConsumer | Stream, offsets: _Offsets | Message | None = None
+    ) -> None: ...
     def abort(self) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
@@ -1824,7 +1835,7 @@ class AsyncTransaction(_Transactions):
     (0, 1)
     """
     def send_offsets(
-        self, consumer: Consumer | AsyncConsumer, offsets: _Offsets | Message | None = None
+        self, consumer: Consumer | AsyncConsumer | Stream, offsets: _Offsets | Message | None = None
     ) -> _Later[None]: ...
     def abort(self) -> _Later[None]: ...
     def __aenter__(self) -> _Later[Self]: ...
@@ -2731,6 +2742,8 @@ class Topic:
         limit: int | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
         read_to_end: bool = False,
+        tombstones: str | None = None,
+        strict: bool = False,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -2784,6 +2797,12 @@ class Topic:
             Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
             records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
             searches to the end.
+        tombstones : str, optional
+            The name of a further column, which is `True` for records without a value. Without it, their fields
+            are the same as those of `{}`.
+        strict : bool, default False
+            Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
+            the nearest end of the log.
 
         Raises
         ------
@@ -2819,6 +2838,11 @@ class Topic:
         group_id: str | None = None,
         commit: bool = True,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
+        tombstones: str | None = None,
+        strict: bool = False,
+        on_assign: _Callback | None = None,
+        on_revoke: _Callback | None = None,
+        on_lost: _Callback | None = None,
     ) -> Stream:
         """Follow the topic: a `Stream` of its records, as Arrow batches that arrive as records do, without an end.
 
@@ -2831,7 +2855,7 @@ class Topic:
         start : like `start` in `scan`, default "latest"
             Fixed by this call: "latest" means records that are appended after it. A time means the first record at
             or after it, and all that follow.
-        partitions, columns, key, value, schema, binary, errors, isolation
+        partitions, columns, key, value, schema, binary, errors, isolation, tombstones, strict
             As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
             in an empty topic, from the first batch.
         batch_rows : int, default 65536
@@ -2843,7 +2867,11 @@ class Topic:
             and at `start` if there are none.
         commit : bool, default True
             Whether to commit the offsets of a batch when the next batch is requested, so that after a failure a record
-            is read again rather than lost. Otherwise only `Stream.commit` commits.
+            is read again rather than lost. Otherwise only `Stream.commit` and `Transaction.send_offsets` commit.
+        on_assign, on_revoke, on_lost : callable, optional
+            Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
+            them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
+            by default, they belong to another member already.
 
         Raises
         ------
@@ -3005,6 +3033,8 @@ class DataDirTopic:
         limit: int | None = None,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
         read_to_end: bool = False,
+        tombstones: str | None = None,
+        strict: bool = False,
     ) -> Scan:
         """Read the topic as a table: a `Scan` of its records between two positions, which this call fixes.
 
@@ -3058,6 +3088,12 @@ class DataDirTopic:
             Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
             records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
             searches to the end.
+        tombstones : str, optional
+            The name of a further column, which is `True` for records without a value. Without it, their fields
+            are the same as those of `{}`.
+        strict : bool, default False
+            Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
+            the nearest end of the log.
 
         Raises
         ------
@@ -4030,6 +4066,9 @@ class NativeScan:
     def most(self) -> int | None:
         """The largest number of rows, if there is a limit."""
     @property
+    def is_inferred(self) -> bool:
+        """Whether the types of columns were inferred from a sample."""
+    @property
     def ends_at_time(self) -> bool:
         """Whether its end is a time."""
     @property
@@ -4089,8 +4128,37 @@ class NativeStream:
         """Return an Arrow schema in a capsule."""
     def assignment(self) -> list[TopicPartition] | None:
         """Return the assigned partitions; `None` while another thread reads the stream."""
-    def next(self, timeout: float | None) -> NativeBatch | None:
-        """Return the next rows; waits without limit or up to `timeout` seconds, and returns `None` on timeout."""
+    @staticmethod
+    def next(streams: Sequence[NativeStream], timeout: float | None) -> tuple[int, NativeBatch | None]:
+        """staticmethod(function) -> method
+
+        Convert a function to be a static method.
+
+        A static method does not receive an implicit first argument.
+        To declare a static method, use this idiom:
+
+             class C:
+                 @staticmethod
+                 def f(arg1, arg2, argN):
+                     ...
+
+        It can be called either on the class (e.g. C.f()) or on an instance
+        (e.g. C().f()). Both the class and the instance are ignored, and
+        neither is passed implicitly as the first argument to the method.
+
+        Static methods in Python are similar to those found in Java or C++.
+        For a more advanced concept, see the classmethod builtin.
+        """
+    def next_rebalance(self) -> tuple[int, list[TopicPartition]] | None:
+        """Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions."""
+    def seek(self, offsets: dict[int, int]) -> None:
+        """Continue these partitions at these offsets."""
+    def set_paused(self, partitions: Sequence[int], paused: bool) -> None:
+        """Pause or resume these partitions."""
+    def paused(self) -> list[int]:
+        """Return the paused partitions."""
+    def end_offsets(self) -> dict[int, int]:
+        """Return the offset after the last readable record of each partition."""
     def commit(self) -> None:
         """Commit the offsets of the returned rows."""
     def close(self) -> None:

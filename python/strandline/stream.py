@@ -16,21 +16,25 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 from strandline._optional import needs
+from strandline._strandline import NativeStream
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from types import TracebackType
 
     import pyarrow
     from typing_extensions import Self
 
-    from strandline._strandline import NativeBatch, NativeStream
     from strandline.types import TopicPartition
 
-__all__ = ["Stream"]
+    _Callback = Callable[[list[TopicPartition]], object] | None
+
+__all__ = ["Stream", "merge"]
 
 
 class Stream:
@@ -43,10 +47,12 @@ class Stream:
     first.
     """
 
-    __slots__ = ("_native", "_pyarrow")
+    __slots__ = ("_callbacks", "_native", "_pyarrow")
 
-    def __init__(self, native: NativeStream) -> None:
-        """Wrap the result of `Topic.stream`."""
+    def __init__(self, native: NativeStream, callbacks: Sequence[_Callback] = (None, None, None)) -> None:
+        """Wrap the result of `Topic.stream`, with its `on_assign`, `on_revoke` and `on_lost`."""
+        on_assign, on_revoke, on_lost = callbacks
+        self._callbacks = (on_assign, on_revoke, on_lost or on_revoke)
         self._native = native
         self._pyarrow = needs("pyarrow", "Topic.stream")
 
@@ -100,8 +106,53 @@ class Stream:
         pyarrow.RecordBatch or None
             `None` if no record arrived.
         """
-        batch = self._native.next(timeout)
-        return None if batch is None else self._made(batch)
+        found = _next([self], timeout)
+        return None if found is None else found[1]
+
+    def end_offsets(self) -> dict[int, int]:
+        """Return the offset after the last record that can be read, for each partition of the topic."""
+        return self._native.end_offsets()
+
+    def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
+        """Continue at these offsets, as after an aborted transaction.
+
+        Parameters
+        ----------
+        offsets : dict of int to int
+            By partition, like `positions`. Other partitions stay where they are.
+
+        Raises
+        ------
+        InvalidRequestError
+            If a partition is not assigned.
+        """
+        self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
+
+    def pause(self, partitions: Iterable[int] | None = None) -> None:
+        """Return no rows of these partitions until they are resumed.
+
+        Parameters
+        ----------
+        partitions : list of int, optional
+            By default all that are assigned.
+        """
+        self._native.set_paused(
+            [it.partition for it in self.assignment()] if partitions is None else [*partitions], True
+        )
+
+    def resume(self, partitions: Iterable[int] | None = None) -> None:
+        """Return rows of these partitions again.
+
+        Parameters
+        ----------
+        partitions : list of int, optional
+            By default all that are paused.
+        """
+        self._native.set_paused(self.paused() if partitions is None else [*partitions], False)
+
+    def paused(self) -> list[int]:
+        """Return the paused partitions."""
+        return sorted(self._native.paused())
 
     def commit(self) -> None:
         """Commit the offsets of all returned records for the group.
@@ -123,20 +174,13 @@ class Stream:
 
     def __next__(self) -> pyarrow.RecordBatch:
         """Wait for the next batch."""
-        while True:
-            try:
-                batch = self._native.next(None)
-            except ClosedError:
-                left, _ = self._native.closed
-                if left:
-                    raise StopIteration from None
-                raise
-            if batch is not None:
-                return self._made(batch)
+        return next(merge(self))[1]
 
-    def _made(self, batch: NativeBatch) -> pyarrow.RecordBatch:
-        made: pyarrow.RecordBatch = self._pyarrow.record_batch(batch)
-        return made
+    def _run_callbacks(self) -> None:
+        while any(self._callbacks) and (rebalance := self._native.next_rebalance()) is not None:
+            kind, partitions = rebalance
+            if (callback := self._callbacks[kind]) is not None:
+                callback(partitions)
 
     def __enter__(self) -> Self:
         """Return the stream itself."""
@@ -157,3 +201,54 @@ class Stream:
         _, closed = self._native.closed
         state = "closed; " if closed else ""
         return f"<Stream of '{self.topic}'{group}: {state}{', '.join(self.columns)}>"
+
+
+def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
+    """Follow several topics in one thread: yield each batch with its stream, until all streams are closed.
+
+    The streams take turns, so a busy topic does not hold up the others.
+
+    Parameters
+    ----------
+    *streams : Stream
+        The streams, which may have different columns.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     orders, users = (cluster.create_topic(name).stream(max_wait=0) for name in ("orders", "users"))
+    ...     _ = producer.send("users", "ada")
+    ...     stream, batch = next(sl.merge(orders, users))
+    ...     stream.topic, batch["value"].to_pylist()
+    ('users', [b'ada'])
+    """
+    waiting = list(dict.fromkeys(streams))
+    while waiting:
+        try:
+            found = _next(waiting, None)
+        except ClosedError:
+            still_open = [stream for stream in waiting if not stream._native.closed[0]]
+            if still_open == waiting:
+                raise
+            waiting = still_open
+        else:
+            if found is not None:
+                waiting.append(waiting.pop(waiting.index(found[0])))
+                yield found
+
+
+def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:
+    """Return the first batch of one of the streams, or `None` after `timeout`. Rebalances do not end the wait."""
+    began, left = time.monotonic(), timeout
+    while True:
+        for stream in streams:
+            stream._run_callbacks()
+        index, batch = NativeStream.next([stream._native for stream in streams], left)
+        if batch is not None:
+            return streams[index], streams[index]._pyarrow.record_batch(batch)
+        if timeout is not None and (
+            not any(streams[index]._callbacks) or (left := began + timeout - time.monotonic()) <= 0
+        ):
+            streams[index]._run_callbacks()
+            return None

@@ -9,8 +9,8 @@ use arrow_array::types::{
     UInt64Type,
 };
 use arrow_array::{
-    Array, ArrayRef, BinaryArray, BinaryViewArray, FixedSizeBinaryArray, Int64Array, LargeBinaryArray, LargeListArray,
-    RecordBatch, UInt64Array, new_null_array,
+    Array, ArrayRef, BinaryArray, BinaryViewArray, BooleanArray, FixedSizeBinaryArray, Int64Array, LargeBinaryArray,
+    LargeListArray, RecordBatch, UInt64Array, new_null_array,
 };
 use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_cast::{CastOptions, cast_with_options};
@@ -37,6 +37,7 @@ pub(super) struct Rows {
     partition: Option<ArrayRef>,
     timestamp: Option<Int64Array>,
     headers: Option<HeaderCells>,
+    tombstones: Option<BooleanArray>,
 }
 
 /// The source of keys or values.
@@ -119,7 +120,9 @@ impl Rows {
             Target::Column(index) => Some(integers(batch.column(index))?),
             Target::ByKey | Target::At(_) => None,
         };
+        let tombstones = plan.tombstones.map(|index| exactly(&unpack(batch.column(index))?, &DataType::Boolean));
         Ok(Rows {
+            tombstones: tombstones.transpose()?.map(|marks| marks.as_boolean().clone()),
             count: batch.num_rows(),
             key: source(&plan.key)?,
             value: source(&plan.value)?,
@@ -158,7 +161,8 @@ impl Rows {
                 None
             });
             let timestamp = self.timestamp.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row));
-            let made = match (problem, key.get(row), value.get(row)) {
+            let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
+            let made = match (problem, key.get(row), if is_tombstone { Ok(None) } else { value.get(row) }) {
                 (None, Ok(key), Ok(value)) => Ok(Record { topic, partition, timestamp, key, value, headers: &headers }),
                 (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
             };

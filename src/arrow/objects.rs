@@ -1,7 +1,7 @@
 //! Converts rows to JSON objects, with arrow-json's encoders and a few of our own.
 //!
 //! Nulls are written (`"a":null`), times with a zone are converted to UTC, bytes are hexadecimal digits, and numbers
-//! that are not finite are null. A time outside of the calendar, such as the year 300,000, is an error: arrow-json
+//! that are not finite are null by default. A time outside of the calendar, such as the year 300,000, is an error: arrow-json
 //! would write its error message instead of the time. With a schema, an infinite number is an error too. [`encoders`] has
 //! the other types that arrow-json cannot write.
 
@@ -48,7 +48,7 @@ impl ObjectRecipe {
     /// # Errors
     /// The column whose type cannot be written as JSON, and what to do.
     pub(super) fn new<'a>(columns: &[(usize, &'a Field)]) -> Result<ObjectRecipe, (&'a Field, &'static str)> {
-        let (options, failed) = options(false);
+        let (options, failed) = options(NotFinite::Null);
         // Without a field, there is no text with the opening bracket.
         let end: &[u8] = if columns.is_empty() { b"{}" } else { b"}" };
         let mut recipe = ObjectRecipe {
@@ -77,11 +77,16 @@ impl ObjectRecipe {
         Ok(recipe)
     }
 
+    /// Writes `NaN`, `Infinity` and `-Infinity` instead of null.
+    pub(super) fn allow_nan(&mut self) {
+        (self.options, self.failed) = options(NotFinite::Words);
+    }
+
     /// Returns the same recipe with the id of a schema in front. If `alone` is set, the value of the only column is written
     /// instead of an object.
     pub(super) fn with_schema(mut self, prefix: Vec<u8>, checked: Option<Arc<Parsed>>, alone: bool) -> ObjectRecipe {
         (self.prefix, self.checked) = (prefix, checked);
-        (self.options, self.failed) = options(true);
+        (self.options, self.failed) = options(NotFinite::RefusesInfinity);
         if alone {
             self.lead.iter_mut().for_each(Vec::clear);
             self.end = b"";
@@ -90,10 +95,20 @@ impl ObjectRecipe {
     }
 }
 
+/// What becomes of numbers that JSON lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NotFinite {
+    Null,
+    /// NaN is null, and an infinite number is an error.
+    RefusesInfinity,
+    /// The words that Python's `json` writes and reads.
+    Words,
+}
+
 /// Returns the encoder options, and the place for the encoders' errors.
-fn options(refuses_infinity: bool) -> (EncoderOptions, Failed) {
+fn options(not_finite: NotFinite) -> (EncoderOptions, Failed) {
     let failed = Failed::default();
-    (PLAIN.clone().with_encoder_factory(Arc::new(Factory { failed: failed.clone(), refuses_infinity })), failed)
+    (PLAIN.clone().with_encoder_factory(Arc::new(Factory { failed: failed.clone(), not_finite })), failed)
 }
 
 /// The options with only arrow-json's own encoders.
@@ -104,7 +119,7 @@ static PLAIN: LazyLock<EncoderOptions> = LazyLock::new(|| EncoderOptions::defaul
 #[derive(Debug)]
 struct Factory {
     failed: Failed,
-    refuses_infinity: bool,
+    not_finite: NotFinite,
 }
 
 /// The beginning of arrow-json's message for a time that it cannot write. No valid time begins like this.
@@ -126,20 +141,29 @@ impl Encoder for Times<'_> {
     }
 }
 
-/// Floating point numbers of which some are infinite.
-struct Finite<'a> {
+/// Floating point numbers of which some are not finite.
+struct Floats<'a> {
     numbers: NullableEncoder<'a>,
     doubles: Float64Array,
+    not_finite: NotFinite,
     failed: Failed,
 }
 
-impl Encoder for Finite<'_> {
+impl Encoder for Floats<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        if self.doubles.value(row).is_infinite() {
-            self.failed
-                .record("a number is infinite, which JSON lacks: replace it, or send Avro or Protobuf".to_owned());
-        }
-        self.numbers.encode(row, out);
+        let number = self.doubles.value(row);
+        let word: &[u8] = match self.not_finite {
+            NotFinite::Words if number.is_nan() => b"NaN",
+            NotFinite::Words if number == f64::INFINITY => b"Infinity",
+            NotFinite::Words if number == f64::NEG_INFINITY => b"-Infinity",
+            NotFinite::RefusesInfinity if number.is_infinite() => {
+                self.failed
+                    .record("a number is infinite, which JSON lacks: replace it, or send Avro or Protobuf".to_owned());
+                b"null"
+            }
+            _ => return self.numbers.encode(row, out),
+        };
+        out.extend_from_slice(word);
     }
 }
 
@@ -160,12 +184,12 @@ impl EncoderFactory for Factory {
             let times = Times { times, failed: self.failed.clone() };
             return Ok(Some(NullableEncoder::new(Box::new(times), array.nulls().cloned())));
         }
-        if self.refuses_infinity && array.data_type().is_floating() {
+        if self.not_finite != NotFinite::Null && array.data_type().is_floating() {
             let doubles: Float64Array = cast(array, &DataType::Float64)?.as_primitive().clone();
-            if doubles.values().iter().any(|number| number.is_infinite()) {
-                let finite =
-                    Finite { numbers: make_encoder(field, array, &PLAIN)?, doubles, failed: self.failed.clone() };
-                return Ok(Some(NullableEncoder::new(Box::new(finite), array.nulls().cloned())));
+            if !doubles.values().iter().all(|number| number.is_finite()) {
+                let numbers = make_encoder(field, array, &PLAIN)?;
+                let floats = Floats { numbers, doubles, not_finite: self.not_finite, failed: self.failed.clone() };
+                return Ok(Some(NullableEncoder::new(Box::new(floats), array.nulls().cloned())));
             }
         }
         let Some(dictionary) = array.as_any_dictionary_opt() else {

@@ -68,6 +68,10 @@ pub struct TableOptions {
     pub timestamp: Option<String>,
     /// The column of headers.
     pub headers: Option<String>,
+    /// The column of booleans that marks the rows whose records have no value.
+    pub tombstones: Option<String>,
+    /// Whether JSON without a schema has `NaN` and `Infinity` instead of null.
+    pub allow_nan: bool,
 }
 
 /// [`TableOptions`] resolved against a schema.
@@ -78,6 +82,7 @@ pub struct TablePlan {
     pub(super) partition: Target,
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
+    pub(super) tombstones: Option<usize>,
     /// Whether each value begins with the id of its schema.
     pub(super) has_schema_id: bool,
 }
@@ -124,7 +129,7 @@ impl TablePlan {
                 Made::Null | Made::Rest | Made::RestAndKey => {}
             }
         }
-        used.extend(options.timestamp.iter().chain(&options.headers));
+        used.extend(options.timestamp.iter().chain(&options.headers).chain(&options.tombstones));
         if let Placed::Column(name) = &options.partition {
             used.insert(name);
         }
@@ -180,9 +185,21 @@ impl TablePlan {
                 false => Err(refused("headers", field, "it must be list<struct<key: text, value: bytes>>")),
             }
         });
+        let tombstones = options.tombstones.as_ref().map(|name| {
+            let (index, field) = columns.find("tombstones", name)?;
+            match flat(field.data_type()) {
+                DataType::Boolean | DataType::Null => Ok(index),
+                _ => Err(refused("tombstones", field, "it must have booleans")),
+            }
+        });
+        let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);
+        if let (Recipe::Object(object), true) = (&mut value, options.allow_nan) {
+            object.allow_nan();
+        }
         Ok(TablePlan {
-            key: make("key", &options.key)?,
-            value: make("value", &options.value)?,
+            key,
+            value,
+            tombstones: tombstones.transpose()?,
             partition,
             timestamp: timestamp.transpose()?,
             headers: headers.transpose()?,

@@ -19,7 +19,7 @@ use super::json::count;
 use super::parallel::{self, Room, Slice};
 use super::rows::{Finished, Rows};
 use super::scan::{BATCH_ROWS, Scan};
-use super::schema::{Binary, Inferred, Shape};
+use super::schema::{Binary, Shape};
 use super::source::{Cursor, PartitionRange, SharedSource};
 use super::times::Times;
 
@@ -39,8 +39,7 @@ impl Scan {
     /// Reads the scan from its beginning, for a table with all its rows. If its columns were inferred and a value does
     /// not fit, this ends with [`ScanError::Outgrown`], and [`Scan::widened`] returns columns that fit.
     pub fn reader_of_all(&self) -> ScanReader {
-        let is_inferred = self.shape.inferred != Inferred::No || self.shape.key_schemas.is_some();
-        ScanReader { may_outgrow: is_inferred, ..self.reader() }
+        ScanReader { may_outgrow: self.shape.is_inferred(), ..self.reader() }
     }
 
     /// Reads the scan in the types of `wanted`, which must have the same column names in the same order.

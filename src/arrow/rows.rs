@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, TimestampMillisecondArray};
-use arrow_buffer::{Buffer, NullBufferBuilder};
+use arrow_array::{
+    ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, TimestampMillisecondArray,
+};
+use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder};
 use arrow_cast::cast;
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use bytes::Bytes;
@@ -39,6 +41,7 @@ pub(super) struct Rows<'a> {
     key: Option<ColumnBuilder>,
     value: Option<ColumnBuilder>,
     headers: Option<HeadersBuilder>,
+    tombstones: Option<BooleanBufferBuilder>,
     /// The value's fields, and the column of each.
     json: Option<(Vec<usize>, JsonBuilder)>,
     /// The same for a value with a schema.
@@ -92,6 +95,7 @@ impl<'a> Rows<'a> {
             key: (has(Column::Key) && keys.is_none()).then(|| ColumnBuilder::new(shape.key, shape.binary)),
             value: has(Column::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
             headers: has(Column::Headers).then(HeadersBuilder::new),
+            tombstones: has(Column::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
             schemas,
             keys,
@@ -255,6 +259,9 @@ impl<'a> Rows<'a> {
         if let Some(headers) = &mut self.headers {
             headers.push(record.headers);
         }
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.append(record.value.is_none());
+        }
         if let Some((_, json)) = &mut self.json {
             json.push(record.value);
         }
@@ -353,6 +360,9 @@ impl<'a> Rows<'a> {
                     array if array.data_type() == field.data_type() => array,
                     nulls => cast(&nulls, field.data_type())?,
                 },
+                Column::Tombstone => {
+                    Arc::new(BooleanArray::new(self.tombstones.take().ok_or_else(missing)?.finish(), None))
+                }
                 Column::Error => problems.column()?,
             });
         }

@@ -40,6 +40,8 @@ pub enum Column {
     Headers,
     /// A field of its JSON value: by its index in [`Shape::json`].
     Field(usize),
+    /// Whether its value is null. The fields of such a value are the same as those of an empty object.
+    Tombstone,
     /// The part of it that could not be decoded, and the reason: see [`OnError::Column`].
     Error,
 }
@@ -59,6 +61,7 @@ impl Column {
             Column::Value => "value",
             Column::Headers => "headers",
             Column::Field(_) => "field",
+            Column::Tombstone => "tombstone",
             Column::Error => "error",
         }
     }
@@ -222,7 +225,7 @@ impl Default for Shape {
 impl Shape {
     /// Selects columns. Each of `wanted` is a new name and a content: a column of the record, `value` for all fields of
     /// a JSON value, one of its fields, or `value.field` if a column of the record has the field's name. The default is
-    /// all columns.
+    /// all columns. A column of tombstones stays.
     ///
     /// If `value` means all fields, each has its own name; if another column has that name, such as `timestamp`, the
     /// field is called `value.timestamp`.
@@ -267,6 +270,7 @@ impl Shape {
                 }
             }
         }
+        columns.extend(self.columns.iter().filter(|(_, column)| *column == Column::Tombstone).cloned());
         if self.on_error == OnError::Column {
             columns.push((Column::Error.name().to_owned(), Column::Error));
         }
@@ -285,6 +289,11 @@ impl Shape {
         let shape = Shape { columns, inferred, ..self };
         shape.check()?;
         Ok(shape)
+    }
+
+    /// Returns whether the types of columns were inferred from a sample.
+    pub fn is_inferred(&self) -> bool {
+        self.inferred != Inferred::No || self.key_schemas.is_some()
     }
 
     /// Returns the same shape with only these of its columns: fields that occur later are left out.
@@ -342,6 +351,7 @@ impl Shape {
                 Column::Value => (self.value.data_type(self.binary), true),
                 Column::Headers => (DataType::List(header_item()), false),
                 Column::Field(index) => (self.json_field(*index), true),
+                Column::Tombstone => (DataType::Boolean, false),
                 Column::Error => (DataType::Struct(error_fields()), true),
             };
             Field::new(name, data_type, nullable)

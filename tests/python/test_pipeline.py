@@ -236,3 +236,12 @@ def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -
         three.brokers[three.topic("p-state").describe().partitions[0].leader - three.brokers[0].id].kill()
         until("it has caught up", lambda: live.status().closed == times[-1])
     assert run(three) == times[:-1]
+
+
+def test_preview_needs_no_topic_for_the_own_output(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 2])
+    totals = sl.table("out", key="name", schema=pa.schema({"name": pa.string(), "n": pa.int64()}))
+    query = "SELECT 'all' AS name, count(*) + (SELECT coalesce(sum(n), 0) FROM totals)::BIGINT AS n FROM events"
+    counting = pipeline(cluster, query, inputs={"events": "in", "totals": totals}, window=None, key="name")
+    assert counting.preview(frame="pyarrow").to_pylist() == [{"name": "all", "n": 2}]
+    assert "out" not in cluster.admin().list_topics()

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 Ranges = dict[int, tuple[int, int]]
 # The identity of a table's row.
 KEY = "__key"
+# Whether its record has no value.
+TOMBSTONE = "__tombstone"
 # Times beyond the years 1 to 9999 are taken for none.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
 _PARSED = pa.timestamp("us", "UTC")
@@ -151,7 +153,8 @@ class Reader:
         """Return the committed rows at these offsets."""
         self._infer()
         is_json = self.options["value"] == "json"
-        scan = self._scan(ranges, **self.options, schema=self.fields if is_json else None)
+        tombstones = TOMBSTONE if isinstance(self.input, Table) else None
+        scan = self._scan(ranges, **self.options, schema=self.fields if is_json else None, tombstones=tombstones)
         for partition, (start, end) in ranges.items():
             if isinstance(self.input, Rows) and start < end and scan.ranges.get(partition) != (start, end):
                 raise self.spec.needs_reset(f"offset {start} of {self.input.topic}-{partition} is not in the log")
@@ -185,7 +188,8 @@ class Reader:
             own[ERROR] = pc.binary_join_element_wise("undecodable", reasons, ": ")
             table = table.drop_columns("error")
         if isinstance(self.input, Table):
-            table, own[KEY] = self._keyed(table, self.input.key)
+            own[TOMBSTONE] = table[TOMBSTONE]
+            table, own[KEY] = self._keyed(table.drop_columns(TOMBSTONE), self.input.key)
         elif self.spec.window is not None:
             has_no_fields = self._has_fields and self.fields is None and self.input.time not in table.column_names
             timed = table.append_column(self.input.time, pa.nulls(table.num_rows)) if has_no_fields else table
@@ -215,11 +219,6 @@ class Reader:
             sentence = f"the keys of topic {self.input.topic} are no text, and its values lack {column!r}: {advice}"
             raise PipelineError(sentence)
         return table.append_column(column, values), identity
-
-    def tombstones(self, ranges: Ranges) -> dict[int, Any]:
-        """Return the offsets of the records without a value, by partition."""
-        raw = self._scan(ranges, columns={PARTITION: "partition", OFFSET: "offset", "value": "value"}).to_pyarrow()
-        return {partition: rows[OFFSET] for partition, rows in by_partition(raw.filter(raw["value"].is_null()))}
 
 
 def _as_bytes(values: Any) -> Any:
@@ -255,18 +254,14 @@ class KeptTable:
             for partition, (first, end) in ends.items()
             if (start := max(first, self.next.get(partition, 0))) < end
         }:
-            # First, because compaction may remove a tombstone between the two readings.
-            tombstones = self.reader.tombstones(unread)
-            for partition, rows in by_partition(self.reader.read(unread)):
-                self._apply(rows.filter(rows[ERROR].is_null()), tombstones.get(partition))
+            for _, rows in by_partition(self.reader.read(unread)):
+                self._apply(rows.filter(rows[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
         return self.reader.empty() if self._rows is None else self._rows
 
-    def _apply(self, rows: pa.Table, tombstones: Any) -> None:
+    def _apply(self, rows: pa.Table) -> None:
         newest = last_of_each_key(rows, rows[KEY])
         kept = [] if self._rows is None else [self._rows.filter(pc.invert(pc.is_in(self._rows[KEY], newest[KEY])))]
-        if tombstones is not None:
-            newest = newest.filter(pc.invert(pc.is_in(newest[OFFSET], tombstones)))
-        self._rows = concat([*kept, newest])
+        self._rows = concat([*kept, newest.filter(pc.invert(newest[TOMBSTONE]))])
         if self._rows[KEY].num_chunks > 8 + math.isqrt(self._rows.num_rows) // 16:
             self._rows = self._rows.combine_chunks()

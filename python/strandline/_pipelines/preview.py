@@ -26,6 +26,7 @@ from strandline._pipelines.windows import (
     concat,
     floor,
 )
+from strandline.errors import UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -44,7 +45,18 @@ def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Ta
     for name in spec.rows:
         readers[name].empty()
     rows = {name: readers[name].read(readers[name].bounds(start, end)) for name in spec.rows}
-    return rows, {name: KeptTable(readers[name]).update(readers[name].bounds()) for name in spec.tables}
+    return rows, {name: _table(readers[name], it.key) for name, it in spec.tables.items()}
+
+
+def _table(reader: Reader, key: str) -> pa.Table:
+    """Return a table. The pipeline's own output is empty before its first run, which creates the topic."""
+    try:
+        return KeptTable(reader).update(reader.bounds())
+    except UnknownTopicOrPartitionError:
+        if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
+            raise
+        keys = [] if key in reader.fields.names else [pa.field(key, pa.large_string())]
+        return pa.schema([*reader.fields, *keys]).empty_table()
 
 
 def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables]:

@@ -11,6 +11,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
+use strandline::arrow::TableOptions;
 use strandline::client::producer::{NotSent, Producer as Sender, Record, RecordQueue};
 use strandline::config::Scope;
 use strandline::record::Header;
@@ -341,6 +342,11 @@ faces! {
         ///     The format of a value that is made of several columns. All but "json" need a schema registry: the value has
         ///     the schema of the topic's subject if the columns fit into it, and otherwise one that is made from the
         ///     columns and registered.
+        /// tombstones : str, optional
+        ///     A column of booleans. A row with `True` becomes a record without a value, which deletes its key from a
+        ///     compacted topic.
+        /// allow_nan : bool, default False
+        ///     Whether "json" has `NaN` and `Infinity`, which scans and Python's `json` read, instead of null.
         /// timestamp : str, optional
         ///     A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
         ///     current time, which is also the default.
@@ -380,7 +386,7 @@ faces! {
         /// 2
         #[pyo3(signature = (
             topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None
+            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -396,8 +402,11 @@ faces! {
             partition: Option<&Bound<'py, PyAny>>,
             timestamp: Option<String>,
             headers: Option<String>,
+            tombstones: Option<String>,
+            allow_nan: bool,
         ) -> PyResult<Bound<'py, PyAny>> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
+            let options = TableOptions { tombstones, allow_nan, ..options };
             let options = TableSpec::new(options, key_format, keep_key, value_format)?;
             let inner = self.0.inner()?;
             let with_schema = send_table::schema(&inner.source, value_format)?;
@@ -522,7 +531,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers
+        /// topic, data, key, key_format, keep_key, value, value_format, partition, timestamp, headers, tombstones, allow_nan
         ///     As in `Producer.send_table`, with the same result and errors.
         ///
         /// Examples
@@ -537,7 +546,7 @@ faces! {
         /// 2
         #[pyo3(signature = (
             topic, data, *, key=None, key_format="binary", keep_key=false, value=None, value_format="json",
-            partition=None, timestamp=None, headers=None
+            partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false
         ))]
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
@@ -552,8 +561,11 @@ faces! {
             partition: Option<&Bound<'py, PyAny>>,
             timestamp: Option<String>,
             headers: Option<String>,
+            tombstones: Option<String>,
+            allow_nan: bool,
         ) -> PyResult<Coroutine> {
             let options = send_table::options(key, value, partition, timestamp, headers)?;
+            let options = TableOptions { tombstones, allow_nan, ..options };
             let options = TableSpec::new(options, key_format, keep_key, value_format)?;
             let inner = slf.get().0.inner()?.clone();
             let with_schema = send_table::schema(&inner.source, value_format)?;

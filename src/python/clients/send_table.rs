@@ -57,6 +57,7 @@ pub(crate) fn options(
         partition,
         timestamp,
         headers,
+        ..TableOptions::default()
     })
 }
 

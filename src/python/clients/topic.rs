@@ -275,7 +275,7 @@ impl Topic {
     /// start : like `start` in `scan`, default "latest"
     ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
     ///     or after it, and all that follow.
-    /// partitions, columns, key, value, schema, binary, errors, isolation
+    /// partitions, columns, key, value, schema, binary, errors, isolation, tombstones, strict
     ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
     ///     in an empty topic, from the first batch.
     /// batch_rows : int, default 65536
@@ -287,7 +287,11 @@ impl Topic {
     ///     and at `start` if there are none.
     /// commit : bool, default True
     ///     Whether to commit the offsets of a batch when the next batch is requested, so that after a failure a record
-    ///     is read again rather than lost. Otherwise only `Stream.commit` commits.
+    ///     is read again rather than lost. Otherwise only `Stream.commit` and `Transaction.send_offsets` commit.
+    /// on_assign, on_revoke, on_lost : callable, optional
+    ///     Called with a list of `TopicPartition` while the stream is read, when the group assigns partitions or takes
+    ///     them away. `on_revoke` comes after their last rows and can still commit. After `on_lost`, which is `on_revoke`
+    ///     by default, they belong to another member already.
     ///
     /// Raises
     /// ------
@@ -313,11 +317,12 @@ impl Topic {
     #[pyo3(
         signature = (
             start=None, *, partitions=None, columns=None, key="binary", value="binary", schema=None, binary="auto",
-            errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation="read_committed"
+            errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation="read_committed",
+            tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None
         ),
         text_signature = "($self, start='latest', *, partitions=None, columns=None, key='binary', value='binary', \
             schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, commit=True, \
-            isolation='read_committed')"
+            isolation='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn stream<'py>(
@@ -336,6 +341,11 @@ impl Topic {
         group_id: Option<&str>,
         commit: bool,
         isolation: &str,
+        tombstones: Option<String>,
+        strict: bool,
+        on_assign: Option<Bound<'py, PyAny>>,
+        on_revoke: Option<Bound<'py, PyAny>>,
+        on_lost: Option<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (source, name) = self.parts()?;
         let (end, limit, follows) = (None, None, true);
@@ -354,9 +364,12 @@ impl Topic {
             isolation,
             headers: true,
             read_to_end: false,
+            tombstones,
+            strict,
             follows,
         };
-        stream::make(py, source, name, given, &Following { max_wait, group_id, commit })
+        let callbacks = [on_assign, on_revoke, on_lost];
+        stream::make(py, source, name, given, Following { max_wait, group_id, commit, callbacks })
     }
 
     /// Describe the topic's partitions, their replicas and the progress of each.

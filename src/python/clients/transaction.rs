@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::{Either, ready};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
@@ -15,6 +16,7 @@ use crate::runtime::call::{Call, faces, nothing};
 use crate::runtime::coroutine::Coroutine;
 use crate::runtime::log::Level;
 use crate::runtime::{Home, errors, log};
+use crate::tables::stream;
 
 /// A transaction of a `Producer`: the result of `Producer.transaction`, to be used with `with`.
 ///
@@ -166,8 +168,8 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// consumer : Consumer or AsyncConsumer
-        ///     With a `group_id` and `enable_auto_commit=False`.
+        /// consumer : Consumer, AsyncConsumer or Stream
+        ///     With a `group_id`, and with `enable_auto_commit=False` or, for a stream, `commit=False`.
         /// offsets : dict or Message, optional
         ///     As in `Consumer.commit`. By default the offsets after all returned messages; in a handler of
         ///     `Consumer.process`, those of its partition with its message as done.
@@ -197,7 +199,13 @@ faces! {
         #[pyo3(signature = (consumer, offsets=None))]
         fn send_offsets(&self, py, consumer: &Bound<'_, PyAny>, offsets: Option<&Bound<'_, PyAny>>) -> Call {
             let (inner, is_open) = (self.inner.get()?.clone(), self.is_open.clone());
-            let group_offsets = group_offsets(consumer, offsets)?;
+            let group_offsets = match stream::offsets_to_send(consumer)? {
+                Some(_) if offsets.is_some() => {
+                    return Err(errors::invalid("a stream commits the offsets of its returned rows: leave out offsets"));
+                }
+                Some(of_stream) => Either::Left(ready(Ok(of_stream))),
+                None => Either::Right(group_offsets(consumer, offsets)?),
+            };
             let sending = async move {
                 if !is_open.load(Ordering::Acquire) {
                     return Err(not_open());

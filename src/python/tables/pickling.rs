@@ -186,7 +186,8 @@ fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, Column)>> {
     let read = |(name, shown): (String, Shown)| match shown {
         Shown::Field(index) => Ok((name, Column::Field(index))),
         Shown::Name(shown) => {
-            let found = Column::ALL.into_iter().chain([Column::Error]).find(|column| column.name() == shown);
+            let found =
+                Column::ALL.into_iter().chain([Column::Tombstone, Column::Error]).find(|column| column.name() == shown);
             let column = found.ok_or_else(|| PyValueError::new_err(format!("there is no column {shown:?}")))?;
             Ok((name, column))
         }

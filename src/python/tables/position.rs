@@ -12,7 +12,7 @@ use strandline::arrow::scan::Position;
 use strandline::arrow::source::SharedSource;
 use strandline::arrow::{Scan, ScanError, ScanOptions};
 use strandline::common::clock::SystemClock;
-use strandline::common::ids::Offset;
+use strandline::common::ids::{Offset, TopicPartition};
 
 use crate::runtime::{convert, errors};
 use crate::tables::origin::Origin;
@@ -155,6 +155,25 @@ pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyRe
         ))),
         _ => Ok(()),
     }
+}
+
+/// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
+pub(crate) fn check_inside(scan: &Scan, start: &Position, end: &Position) -> Result<(), ScanError> {
+    scan.ranges().iter().try_for_each(|range| {
+        let partition = TopicPartition::new(scan.topic(), range.partition);
+        let from = match start {
+            Position::Offset(offset) => *offset,
+            Position::Offsets(offsets) => offsets.get(&range.partition).copied().unwrap_or(range.start),
+            Position::Earliest | Position::Latest | Position::Time(_) => range.start,
+        };
+        if from < range.start {
+            Err(ScanError::Gone { partition, from, log_start: range.start })
+        } else if from > range.end && *end == Position::Latest {
+            Err(ScanError::Cut { partition, end: from, log_end: range.end })
+        } else {
+            Ok(())
+        }
+    })
 }
 
 /// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be

@@ -46,6 +46,8 @@ pub(crate) struct ScanArguments<'a, 'py> {
     pub(crate) isolation: &'a str,
     pub(crate) headers: bool,
     pub(crate) read_to_end: bool,
+    pub(crate) tombstones: Option<String>,
+    pub(crate) strict: bool,
     /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
     /// from the whole topic.
     pub(crate) follows: bool,
@@ -86,7 +88,7 @@ pub(crate) fn fix<'py>(
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Fixed> {
     let auto = given.binary == "auto";
-    let shape = Shape {
+    let mut shape = Shape {
         key: match given.key {
             "schema" => Decoding::Binary,
             key => Decoding::parse("key", key).map_err(errors::scan)?,
@@ -99,6 +101,7 @@ pub(crate) fn fix<'py>(
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
         ..Shape::default()
     };
+    shape.columns.extend(given.tombstones.map(|name| (name, Column::Tombstone)));
     let open_start = if given.follows { Position::Latest } else { Position::Earliest };
     let read = (topic, given.partitions.as_deref());
     let start = given.start.map_or(Ok(open_start), |start| position::parse(origin, read, start, "start"))?;
@@ -184,6 +187,9 @@ pub(crate) fn fix<'py>(
     position::check_offset(&scan, &end, "end")?;
     if end == Position::Latest {
         position::check_offset(&scan, &start, "start")?;
+    }
+    if given.strict {
+        position::check_inside(&scan, &start, &end).map_err(errors::scan)?;
     }
     let group = given.start.map(position::group).transpose()?.flatten();
     position::warn_of_deleted(py, &scan, group.as_deref(), &start)?;
@@ -402,6 +408,12 @@ impl NativeScan {
     #[getter]
     fn most(&self) -> PyResult<Option<u64>> {
         Ok(self.scan.get()?.parts().limit)
+    }
+
+    /// Whether the types of columns were inferred from a sample.
+    #[getter]
+    fn is_inferred(&self) -> PyResult<bool> {
+        Ok(self.scan.get()?.shape().is_inferred())
     }
 
     /// Whether its end is a time.

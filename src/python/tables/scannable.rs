@@ -57,6 +57,12 @@ macro_rules! scannable {
             ///     Timestamps need not be sorted, so a scan that ends at a time searches the rest of the topic for older
             ///     records. Over a network it stops after about 16 MiB, and warns that rows may be missing. `True`
             ///     searches to the end.
+            /// tombstones : str, optional
+            ///     The name of a further column, which is `True` for records without a value. Without it, their fields
+            ///     are the same as those of `{}`.
+            /// strict : bool, default False
+            ///     Whether a `start` offset outside the log raises `OffsetOutOfRangeError`. Otherwise the scan starts at
+            ///     the nearest end of the log.
             ///
             /// Raises
             /// ------
@@ -79,11 +85,11 @@ macro_rules! scannable {
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key="binary", value="binary",
                     schema=None, binary="auto", errors="raise", batch_rows=None, limit=None, isolation="read_committed",
-                    read_to_end=false
+                    read_to_end=false, tombstones=None, strict=false
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
                     key='binary', value='binary', schema=None, binary='auto', errors='raise', batch_rows=None, limit=None, \
-                    isolation='read_committed', read_to_end=False)"
+                    isolation='read_committed', read_to_end=False, tombstones=None, strict=False)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -103,6 +109,8 @@ macro_rules! scannable {
                 limit: Option<u64>,
                 isolation: &str,
                 read_to_end: bool,
+                tombstones: Option<String>,
+                strict: bool,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
@@ -120,6 +128,8 @@ macro_rules! scannable {
                     isolation,
                     headers,
                     read_to_end,
+                    tombstones,
+                    strict,
                     follows: false,
                 };
                 scan::make(py, &origin, name, given)

@@ -2,23 +2,25 @@
 //!
 //! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arrow_array::{Array as _, RecordBatch};
 use arrow_schema::ffi::FFI_ArrowSchema;
+use futures_util::future::select_all;
 use parking_lot::Mutex;
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyList};
 use tokio::sync::{MutexGuard, Notify};
 
 use strandline::arrow::follow::{Follow, MAX_WAIT};
 use strandline::arrow::{Binary, Column, ScanError, ScanParts, Shape};
-use strandline::client::consumer::Consumer;
-use strandline::common::ids::Offset;
+use strandline::client::consumer::{Consumer, RebalanceEvent};
+use strandline::client::offsets::{CommittedOffset, Committer};
+use strandline::common::ids::{Offset, TopicPartition};
 use strandline::config::Scope;
 
 use crate::runtime::{Close, Closing, Home, convert, errors, types};
@@ -32,6 +34,8 @@ use crate::{runtime, source};
 
 /// How long a stream that is dropped or closed may take to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
+
+type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Inner {
     follow: tokio::sync::Mutex<Follow>,
@@ -56,6 +60,30 @@ impl Inner {
         self.follow
             .try_lock()
             .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
+    }
+
+    /// Returns the result of [`Follow::next`]; `None` if the stream is closed meanwhile.
+    async fn next(&self, follow: &mut Follow, timeout: Option<Duration>) -> Option<Next> {
+        let closing = self.closing.notified();
+        if self.closed.load(Ordering::Acquire) {
+            return None;
+        }
+        tokio::select! {
+            next = follow.next(timeout) => Some(next),
+            () = closing => None,
+        }
+    }
+
+    /// Keeps the columns and positions after a batch, and warns about its fields.
+    fn note(&self, py: Python<'_>, topic: &str, follow: &mut Follow, batch: Option<&RecordBatch>) -> PyResult<()> {
+        self.shape.lock().clone_from(follow.shape());
+        self.positions.lock().clone_from(follow.positions());
+        let known = &mut *self.warned.lock();
+        let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
+        let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
+        known.extend(new.keys().cloned());
+        batches::warn(py, topic, &new)?;
+        batch.map_or(Ok(()), |batch| source::warn(py, &self.check_untyped(follow, batch)))
     }
 
     /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
@@ -97,10 +125,12 @@ impl Close for Inner {
 }
 
 /// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
-pub(crate) struct Following<'a> {
+pub(crate) struct Following<'a, 'py> {
     pub(crate) max_wait: Option<f64>,
     pub(crate) group_id: Option<&'a str>,
     pub(crate) commit: bool,
+    /// `on_assign`, `on_revoke` and `on_lost`.
+    pub(crate) callbacks: [Option<Bound<'py, PyAny>>; 3],
 }
 
 /// Follows `topic` from the given start.
@@ -109,7 +139,7 @@ pub(crate) fn make<'py>(
     source: &Arc<Source>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
-    following: &Following<'_>,
+    following: Following<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let all = given.partitions.is_none();
     let isolation = given.isolation.to_owned();
@@ -119,6 +149,13 @@ pub(crate) fn make<'py>(
                                 partitions: leave out one of them"
         );
         return Err(PyValueError::new_err(sentence));
+    }
+    let has_callbacks = following.callbacks.iter().any(Option::is_some);
+    if has_callbacks && following.group_id.is_none() {
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost need a group: give the stream a group_id"));
+    }
+    if let Some(wrong) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
+        return Err(PyTypeError::new_err(format!("a callback is {wrong:?}: it must be a function of the partitions")));
     }
     let max_wait = match following.max_wait {
         None => MAX_WAIT,
@@ -150,6 +187,9 @@ pub(crate) fn make<'py>(
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
     }
+    if has_callbacks {
+        follow.report_rebalances();
+    }
     let inner = Arc::new(Inner {
         positions: Mutex::new(follow.positions().clone()),
         follow: tokio::sync::Mutex::new(follow),
@@ -167,7 +207,16 @@ pub(crate) fn make<'py>(
         topic: topic.to_owned(),
         group_id: following.group_id.map(ToOwned::to_owned),
     };
-    py.import("strandline.stream")?.getattr("Stream")?.call1((native,))
+    py.import("strandline.stream")?.getattr("Stream")?.call1((native, following.callbacks))
+}
+
+/// Returns the offsets that a transaction commits for a `Stream`, and the identity to commit them with; `None` for an
+/// object of another class.
+pub(crate) fn offsets_to_send(
+    given: &Bound<'_, PyAny>,
+) -> PyResult<Option<(Committer, HashMap<TopicPartition, CommittedOffset>)>> {
+    let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
+    native.get().inner.get()?.follow()?.offsets_to_send().map(Some).map_err(errors::client)
 }
 
 /// A followed topic; the native part of `strandline.Stream`.
@@ -218,39 +267,64 @@ impl NativeStream {
         types::partitions(py, &follow.assignment()).map(Some)
     }
 
-    /// Return the next rows; waits without limit or up to `timeout` seconds, and returns `None` on timeout.
-    #[pyo3(signature = (timeout))]
-    fn next(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<NativeBatch>> {
+    /// Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
+    /// `timeout` seconds; then there are no rows.
+    #[staticmethod]
+    #[pyo3(signature = (streams, timeout))]
+    fn next(py: Python<'_>, streams: Vec<Py<Self>>, timeout: Option<f64>) -> PyResult<(usize, Option<NativeBatch>)> {
         let timeout = convert::timeout(timeout)?;
+        let inners = streams.iter().map(|stream| stream.get().inner.get()).collect::<PyResult<Vec<_>>>()?;
+        let mut follows = inners.iter().map(|inner| inner.follow()).collect::<PyResult<Vec<_>>>()?;
+        if follows.is_empty() {
+            return Err(PyValueError::new_err("there is no stream to read"));
+        }
+        let reads = inners.iter().zip(&mut follows).map(|(inner, follow)| Box::pin(inner.next(follow, timeout)));
+        let reads = select_all(reads);
+        let (next, index) = runtime::wait(py, async {
+            let (next, index, _) = reads.await;
+            (next, index)
+        })?;
+        let next = next.ok_or_else(|| errors::closed("stream"))?.map_err(errors::scan)?;
+        inners[index].note(py, &streams[index].get().topic, &mut follows[index], next.as_ref())?;
+        Ok((index, next.map(NativeBatch::new)))
+    }
+
+    /// Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions.
+    fn next_rebalance<'py>(&self, py: Python<'py>) -> PyResult<Option<(usize, Bound<'py, PyList>)>> {
+        let (kind, partitions) = match self.inner.get()?.follow()?.next_rebalance() {
+            None => return Ok(None),
+            Some(RebalanceEvent::Assigned(partitions)) => (0, partitions),
+            Some(RebalanceEvent::Revoked(partitions)) => (1, partitions),
+            Some(RebalanceEvent::Lost(partitions)) => (2, partitions),
+        };
+        Ok(Some((kind, types::partitions(py, &partitions)?)))
+    }
+
+    /// Continue these partitions at these offsets.
+    fn seek(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         let inner = self.inner.get()?;
         let mut follow = inner.follow()?;
-        let next = async {
-            let closing = inner.closing.notified();
-            if inner.closed.load(Ordering::Acquire) {
-                return None;
-            }
-            tokio::select! {
-                next = follow.next(timeout) => Some(next),
-                () = closing => None,
-            }
-        };
-        match runtime::wait(py, next)? {
-            Some(next) => {
-                let next = next.map_err(errors::scan)?;
-                inner.shape.lock().clone_from(follow.shape());
-                inner.positions.lock().clone_from(follow.positions());
-                let known = &mut *inner.warned.lock();
-                let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
-                let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
-                known.extend(new.keys().cloned());
-                batches::warn(py, &self.topic, &new)?;
-                if let Some(batch) = &next {
-                    source::warn(py, &inner.check_untyped(&mut follow, batch))?;
-                }
-                Ok(next.map(NativeBatch::new))
-            }
-            None => Err(errors::closed("stream")),
-        }
+        let moved = runtime::wait(py, async { follow.seek(&offsets) })?;
+        inner.positions.lock().clone_from(follow.positions());
+        moved.map_err(errors::client)
+    }
+
+    /// Pause or resume these partitions.
+    fn set_paused(&self, py: Python<'_>, partitions: Vec<i32>, paused: bool) -> PyResult<()> {
+        let mut follow = self.inner.get()?.follow()?;
+        let setting = async { if paused { follow.pause(&partitions) } else { follow.resume(&partitions) } };
+        runtime::wait(py, setting)?.map_err(errors::client)
+    }
+
+    /// Return the paused partitions.
+    fn paused(&self) -> PyResult<Vec<i32>> {
+        Ok(self.inner.get()?.follow()?.paused())
+    }
+
+    /// Return the offset after the last readable record of each partition.
+    fn end_offsets(&self, py: Python<'_>) -> PyResult<BTreeMap<i32, Offset>> {
+        let follow = self.inner.get()?.follow()?;
+        runtime::wait(py, follow.end_offsets())?.map_err(errors::client)
     }
 
     /// Commit the offsets of the returned rows.

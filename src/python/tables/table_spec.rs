@@ -40,6 +40,9 @@ impl TableSpec {
         if keep && options.value != Made::Rest {
             return refused("keep_key works only without value: name the key's column in value instead".to_owned());
         }
+        if options.allow_nan && format != "json" {
+            return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
+        }
         if keep {
             options.value = Made::RestAndKey;
         }

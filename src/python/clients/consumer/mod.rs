@@ -169,7 +169,9 @@ pub(crate) fn group_offsets(
         consumer.get().0.inner()?.clone()
     } else {
         let kind = consumer.get_type().name()?;
-        return Err(PyTypeError::new_err(format!("consumer is {kind}: it must be a Consumer or an AsyncConsumer")));
+        return Err(PyTypeError::new_err(format!(
+            "consumer is {kind}: it must be a Consumer, an AsyncConsumer or a Stream"
+        )));
     };
     let offsets = inner.offsets_to_send(consumer.py(), offsets)?;
     Ok(async move {

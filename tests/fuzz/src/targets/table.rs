@@ -31,6 +31,7 @@ pub fn run(bytes: &[u8]) {
             },
             timestamp: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
             headers: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
+            ..TableOptions::default()
         };
         let rows = bytes.below(20);
         let columns = (0..1 + bytes.below(NAMES.len())).map(|at| (NAMES[at], array(&mut bytes, rows), true));

@@ -11,7 +11,10 @@
 //!
 //! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
 
-use std::collections::{BTreeMap, HashMap};
+mod gathered;
+mod steering;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +27,7 @@ use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
+use self::gathered::{Gathered, Limits};
 use super::ScanError;
 use super::json::{Inference, count};
 use super::parts::ScanParts;
@@ -32,83 +36,8 @@ use super::schema::Shape;
 
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// About how many bytes are collected for one record batch.
-const BATCH_BYTES: usize = 32 << 20;
 /// The longest wait of a poll, before the state of the topic is checked.
 const LOOK: Duration = Duration::from_secs(10);
-
-/// Rows that wait for more rows. Times are on the monotonic clock.
-#[derive(Default)]
-struct Gathered {
-    batches: Vec<FetchedBatch>,
-    rows: usize,
-    bytes: usize,
-    /// When the first of them arrived.
-    since: Duration,
-}
-
-impl Gathered {
-    fn push(&mut self, batch: FetchedBatch, now: Duration) {
-        if self.batches.is_empty() {
-            self.since = now;
-        }
-        self.rows += batch.len();
-        self.bytes += batch.range().len();
-        self.batches.push(batch);
-    }
-
-    /// Returns how long they may wait for more; `None` if there are none.
-    fn waits(&self, limits: Limits, now: Duration) -> Option<Duration> {
-        if self.batches.is_empty() {
-            return None;
-        }
-        let full = self.rows >= limits.batch_rows || self.bytes >= BATCH_BYTES;
-        Some(if full { Duration::ZERO } else { (self.since + limits.max_wait).saturating_sub(now) })
-    }
-
-    /// Returns whether a new partition keeps the consumer's position, which is the committed offset if there is one.
-    /// Otherwise the poll that assigned the partition may already have returned rows from the consumer's default
-    /// position. These are dropped, because they are read again.
-    fn stays(&mut self, name: &TopicPartition, committed: bool) -> bool {
-        if !committed {
-            self.forget(std::slice::from_ref(name));
-        }
-        committed
-    }
-
-    /// Takes the first `rows` rows.
-    fn take(&mut self, mut rows: usize) -> Vec<FetchedBatch> {
-        let (since, mut taken) = (self.since, Vec::new());
-        for mut batch in std::mem::take(self).batches {
-            let count = batch.len();
-            if rows > 0 {
-                taken.push(batch.split_to(rows));
-            }
-            if rows < count {
-                self.push(batch, since);
-            }
-            rows = rows.saturating_sub(count);
-        }
-        taken
-    }
-
-    /// Drops the rows of these partitions.
-    fn forget(&mut self, partitions: &[TopicPartition]) {
-        let since = self.since;
-        for batch in std::mem::take(self).batches {
-            if !partitions.contains(batch.partition()) {
-                self.push(batch, since);
-            }
-        }
-    }
-}
-
-/// The limits at which a record batch is returned.
-#[derive(Debug, Clone, Copy)]
-struct Limits {
-    batch_rows: usize,
-    max_wait: Duration,
-}
 
 /// A followed topic; see the module.
 pub struct Follow {
@@ -132,6 +61,8 @@ pub struct Follow {
     unplaced: Vec<TopicPartition>,
     /// Partitions that the next poll removes.
     going: Vec<TopicPartition>,
+    /// The rebalances that the caller has yet to take, if it takes them.
+    events: Option<VecDeque<RebalanceEvent>>,
     /// Whether the cluster has returned metadata of the topic.
     met: bool,
     left_out: BTreeMap<String, u64>,
@@ -181,6 +112,7 @@ impl Follow {
             given: HashMap::new(),
             unplaced: Vec::new(),
             going: Vec::new(),
+            events: None,
             met: false,
             left_out: BTreeMap::new(),
         })
@@ -220,7 +152,7 @@ impl Follow {
     }
 
     /// Returns the next rows. Waits without limit, or up to `timeout`: then it returns the rows that have arrived, and
-    /// `None` if there are none.
+    /// `None` if there are none. It also returns `None` for a rebalance that is reported.
     ///
     /// # Errors
     /// A record that cannot be decoded, which every call then reports; errors of the consumer's poll; the deletion of
@@ -233,6 +165,10 @@ impl Follow {
         let deadline = timeout.map(|timeout| self.now() + timeout);
         loop {
             self.place().await?;
+            let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
+            if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
+                return Ok(None);
+            }
             let now = self.now();
             let waits = self.gathered.waits(self.limits, now);
             let left = deadline.map(|deadline| deadline.saturating_sub(now));
@@ -315,14 +251,17 @@ impl Follow {
     }
 
     fn rebalanced(&mut self, event: RebalanceEvent) {
+        if let Some(events) = &mut self.events {
+            events.push_back(event.clone());
+        }
         match event {
             RebalanceEvent::Assigned(partitions) => self.unplaced.extend(partitions),
             RebalanceEvent::Revoked(partitions) => {
                 self.unplaced.retain(|name| !partitions.contains(name));
-                if self.gathered.batches.is_empty() {
+                if self.gathered.batches.is_empty() && self.events.is_none() {
                     partitions.iter().for_each(|name| drop(self.given.remove(name)));
                 } else {
-                    // The collected rows are returned before the partitions are removed.
+                    // The collected rows and the event are returned before the partitions are removed.
                     self.going = partitions;
                 }
             }
@@ -445,73 +384,5 @@ impl Follow {
             self.given.insert(TopicPartition::clone(batch.partition()), committed);
         }
         Ok(made)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use strandline_record::{BatchBuilder, BatchOptions};
-
-    use super::*;
-
-    fn batch(partition: i32, rows: usize) -> FetchedBatch {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        for _ in 0..rows {
-            builder.append(0, None, Some(b"v"), std::iter::empty());
-        }
-        let partition = Arc::new(TopicPartition::new("t", partition));
-        FetchedBatch::new(&partition, builder.build().unwrap(), 0).unwrap().unwrap()
-    }
-
-    const LIMITS: Limits = Limits { batch_rows: 5, max_wait: Duration::from_secs(10) };
-    const fn at(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    #[test]
-    fn a_batch_is_due_at_its_row_limit_or_after_max_wait() {
-        let mut gathered = Gathered::default();
-        assert_eq!(gathered.waits(LIMITS, at(3)), None);
-        gathered.push(batch(0, 2), at(5));
-        gathered.push(batch(1, 2), at(9));
-        // The time counts from the arrival of the first row.
-        assert_eq!(gathered.waits(LIMITS, at(9)), Some(at(6)));
-        assert_eq!(gathered.waits(LIMITS, at(15)), Some(at(0)));
-        assert_eq!(gathered.waits(LIMITS, at(99)), Some(at(0)));
-        gathered.push(batch(1, 1), at(9));
-        assert_eq!(gathered.waits(LIMITS, at(9)), Some(at(0)));
-    }
-
-    #[test]
-    fn rows_fetched_before_the_start_offset_is_known_are_not_returned_twice() {
-        let mut gathered = Gathered::default();
-        [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        // With a committed offset: the consumer continues after them.
-        assert!(gathered.stays(&TopicPartition::new("t", 1), true));
-        assert_eq!(gathered.rows, 4);
-        // Without one: the consumer seeks to the partition's start offset.
-        assert!(!gathered.stays(&TopicPartition::new("t", 0), false));
-        assert_eq!((gathered.rows, gathered.batches[0].partition().partition), (2, 1));
-    }
-
-    #[test]
-    fn rows_are_taken_in_the_order_of_their_arrival() {
-        let mut gathered = Gathered::default();
-        [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        let taken = gathered.take(3);
-        assert_eq!(taken.iter().map(|batch| (batch.len(), batch.next_offset())).collect::<Vec<_>>(), [(2, 2), (1, 1)]);
-        assert_eq!((gathered.rows, gathered.batches[0].len(), gathered.since), (3, 2, at(5)));
-        assert_eq!((gathered.take(0).len(), gathered.take(3).len(), gathered.rows), (0, 2, 0));
-    }
-
-    #[test]
-    fn rows_of_lost_partitions_are_dropped() {
-        let mut gathered = Gathered::default();
-        [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        gathered.forget(&[TopicPartition::new("t", 0)]);
-        assert_eq!((gathered.rows, gathered.batches.len()), (2, 1));
-        assert_eq!(gathered.waits(LIMITS, at(7)), Some(at(8)));
-        gathered.forget(&[TopicPartition::new("t", 1)]);
-        assert_eq!((gathered.rows, gathered.bytes, gathered.waits(LIMITS, at(7))), (0, 0, None));
     }
 }
