@@ -25,6 +25,7 @@ INSTALLED := $(VENV)/.installed
 DEMO := $(VENV)/.demo
 JARS := .peers/lib/.complete
 CLASSES := $(CARGO_TARGET_DIR)/peers.jsa
+BIG_DATA := $(VENV)/.big-data
 CROSS := $(VENV)/.cross
 ARM := aarch64-unknown-linux-gnu
 APPLE := aarch64-apple-darwin
@@ -82,7 +83,7 @@ TIMES ?= 5
 soak: export STRANDLINE_SOAK = 1
 soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
 soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
-soak: $(TOOLS) $(DEMO) peers engines $(RELEASED)/.complete doc macos test-portable ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
+soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete doc macos test-portable ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
 	$(PYTEST) -m 'soak or long' --timeout 3000; \
@@ -101,7 +102,7 @@ verify: $(TOOLS) $(INSTALLED) ## check the format, lints and Python types
 	$(BIN)/ruff format --check $(PY)
 	$(BIN)/ruff check $(PY)
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
-	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline
+	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
 
 doc: $(BUILDER) ## build the documentation of the crates, and check its links
 	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
@@ -120,6 +121,7 @@ bench: $(TOOLS) peers ## measure this broker and Apache Kafka: writes the tables
 	$(BIN)/maturin build --profile release --interpreter $(BIN)/python
 	$(BIN)/python -m pip install -q --force-reinstall --no-deps $(CARGO_TARGET_DIR)/wheels/strandline-*.whl
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
+	$(if $(BENCH),,$(BIN)/python -m pip install -q 'strandline[demo]' && $(BIN)/python tests/bench/frames.py)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)
@@ -201,6 +203,10 @@ $(BUILDER): pyproject.toml
 
 $(TOOLS): $(BUILDER)
 	$(BIN)/python -m pip install -q --group dev
+	touch $@
+
+$(BIG_DATA): $(TOOLS)
+	$(BIN)/python -m pip install -q --group big-data
 	touch $@
 
 $(CROSS): $(TOOLS)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING
 
 from strandline._optional import needs
 from strandline._progress import Progress, reported
+from strandline.errors import InvalidRecordError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -29,6 +31,19 @@ def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan
     del read
     scan = scan.widened()
     return scan, list(batches(scan, views, progress))
+
+
+def fixed(scan: NativeScan) -> NativeScan:
+    """Return the scan with columns that fit every value, so that each part of it has the same ones."""
+    if not scan.is_inferred:
+        return scan
+    reader = scan.batches(True, whole=True)
+    try:
+        deque(reader, maxlen=0)
+    except InvalidRecordError:
+        # The part that has this record reports it.
+        return scan.widened()
+    return scan.widened() if reader.outgrown else scan
 
 
 def only(scan: NativeScan, names: Collection[str]) -> NativeScan:

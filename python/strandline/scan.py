@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     import os
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    import dask.dataframe
     import duckdb
     import pandas
     import polars
@@ -42,6 +43,8 @@ __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
 
 # The largest number of rows that a preview shows.
 _SHOWN = 1000
+# About how many offsets a task of another engine reads.
+_SPLIT_OFFSETS = 1_000_000
 
 
 @dataclass(frozen=True)
@@ -251,6 +254,38 @@ class Scan:
         relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(self.dataset())
         return relation
 
+    def to_dask(self, npartitions: int | None = None) -> dask.dataframe.DataFrame:
+        """Return a Dask frame with Arrow's types, whose partitions are `splits` that read only the columns in use.
+
+        Parameters
+        ----------
+        npartitions : int, optional
+            By default one for each million offsets, and at least as many as the scan has partitions.
+        """
+        needs("dask.dataframe", "Scan.to_dask")
+        from strandline._engines import dask_frame
+
+        return dask_frame.of(self._parts(npartitions))
+
+    def to_ray(self, blocks: int | None = None) -> Any:
+        """Return a `ray.data.Dataset` whose read tasks are `splits`.
+
+        Parameters
+        ----------
+        blocks : int, optional
+            The number of tasks, by default as in `to_dask`.
+        """
+        module = needs("ray.data", "Scan.to_ray")
+        from strandline._engines.ray_source import ScanDatasource
+
+        parts = self._parts(blocks)
+        return module.read_datasource(ScanDatasource(parts), override_num_blocks=len(parts))
+
+    def _parts(self, count: int | None = None) -> list[Scan]:
+        """Split it for another engine."""
+        offsets = sum(end - start for start, end in self.ranges.values())
+        return self.splits(max(1, len(self.ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
+
     def dataset(self) -> pyarrow.dataset.Dataset:
         """Return a `pyarrow.dataset.Dataset` with exact filters that pushes down columns, offsets and partitions."""
         needs("pyarrow.dataset", "Scan.dataset")
@@ -432,7 +467,10 @@ class Scan:
     def splits(self, count: int) -> list[Scan]:
         """Split the scan into scans with about the same number of offsets.
 
-        Together, in order, they have the rows of this scan. Scans can be pickled, so Dask's ``client.map``, Ray, Spark
+        Together, in order, they have the rows of this scan, and all have the same columns. If these are inferred, this
+        call reads all records to fix them; a `schema` for JSON avoids that.
+
+        Scans can be pickled, so Dask's ``client.map``, Ray, Spark
         and `multiprocessing` accept the parts directly. A pickled scan has the address of its cluster, the topic and
         its id, the offsets, the columns, and **all options of `connect`, including secrets**, because the other process
         opens its own connections: send it only where the secrets may go. The other process reads the same rows. It
@@ -460,7 +498,9 @@ class Scan:
         ...     [pickle.loads(pickle.dumps(part)).count() for part in parts]
         [3, 3, 3]
         """
-        return [Scan(part) for part in self._native.splits(count)]
+        # Wrong arguments are refused before all records are read.
+        self._native.splits(count)
+        return [Scan(part) for part in _reading.fixed(self._native).splits(count)]
 
     def __reduce__(self) -> tuple[Callable[[dict[str, Any]], Scan], tuple[dict[str, Any]]]:
         """Pickle the scan: see `splits`."""

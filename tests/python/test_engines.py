@@ -1,0 +1,119 @@
+"""Scans as sources of Dask, Ray and Spark. Ray probes the network when it starts, so only its tasks are run."""
+
+import json
+import pickle
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+
+# A field and a double in one record that no sample has.
+ROWS = [
+    {"id": n, "a": 0.5 if n == 777 else n, "tags": [n, 1], "user": {"name": f"u{n}"}, "rare": "x" if n == 778 else None}
+    for n in range(6_000)
+]
+FIELDS = list(ROWS[0])
+
+
+def fill(cluster: sl.Cluster, topic: str, rows: list[dict[str, Any]]) -> None:
+    with cluster.producer() as producer:
+        for row in rows:
+            value = {name: it for name, it in row.items() if it is not None}
+            producer.send(topic, value, key=b"\xff" + bytes([row["id"] % 256]), partition=row["id"] % 2)
+
+
+@pytest.fixture(scope="module")
+def scan(cluster: sl.Cluster) -> sl.Scan:
+    topic = cluster.create_topic("engines", partitions=2)
+    fill(cluster, topic.name, ROWS)
+    found = topic.scan(value="json")
+    assert "rare" not in found.columns
+    return found
+
+
+def by_id(table: pa.Table) -> list[dict[str, Any]]:
+    return list(table.select(FIELDS).sort_by("id").to_pylist())
+
+
+def test_all_splits_have_the_same_columns(scan: sl.Scan) -> None:
+    tables = [pickle.loads(pickle.dumps(part)).to_pyarrow() for part in scan.splits(5)]
+    assert by_id(pa.concat_tables(tables)) == ROWS
+
+
+def test_dask_gets_lists_structs_and_bytes_as_such(scan: sl.Scan, tmp_path: Path) -> None:
+    import pyarrow.parquet
+    from distributed import Client
+
+    frame = scan.to_dask(4)
+    options = {"n_workers": 1, "threads_per_worker": 2, "host": "127.0.0.1", "dashboard_address": None}
+    with Client(**options, local_directory=tmp_path):
+        frame.to_parquet(tmp_path / "out", write_index=False)
+        assert (frame.npartitions, len(frame), frame["id"].sum().compute()) == (4, 6_000, sum(range(6_000)))
+    table = pyarrow.parquet.read_table(tmp_path / "out")
+    assert by_id(table) == ROWS
+    assert table["key"][0].as_py().startswith(b"\xff")
+
+
+@pytest.mark.long
+def test_the_read_tasks_of_ray_have_all_rows(scan: sl.Scan, monkeypatch: pytest.MonkeyPatch) -> None:
+    import ray.cloudpickle
+    import ray.data
+
+    monkeypatch.setattr(ray.data, "read_datasource", lambda source, **_: source)
+    source = scan.to_ray(3)
+    tasks = ray.cloudpickle.loads(ray.cloudpickle.dumps(source.get_read_tasks(3)))
+    table = pa.concat_tables(block for task in tasks for block in task())
+    assert (len(tasks), by_id(table), tasks[0].schema) == (3, ROWS, table.schema)
+    assert 0.5 < source.estimate_inmemory_data_size() / table.nbytes < 2
+
+
+@pytest.fixture(scope="module")
+def spark() -> Iterator[Any]:
+    from pyspark.sql import SparkSession
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
+        patch.setenv("PYSPARK_PYTHON", sys.executable)
+        builder = SparkSession.builder.master("local[2]").config("spark.ui.enabled", "false")
+        with builder.config("spark.driver.host", "127.0.0.1").getOrCreate() as session:
+            yield session
+
+
+@pytest.mark.long
+def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> None:
+    reader = spark.read.format("strandline").options(bootstrap_servers=cluster.bootstrap_servers, value="json")
+    table = reader.load(scan.topic).toArrow()
+    assert by_id(table) == ROWS
+    assert table["key"][0].as_py().startswith(b"\xff")
+    with pytest.raises(Exception, match="belong in a properties file"):
+        reader.option("sasl.password", "secret").load(scan.topic)
+
+
+@pytest.mark.long
+def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
+    topic = cluster.create_topic("engines-stream", partitions=2)
+    options = {"bootstrap_servers": cluster.bootstrap_servers, "value": "json", "start": "earliest"}
+
+    def catch_up() -> list[int]:
+        rows = spark.readStream.format("strandline").options(**options).load(topic.name).select("id")
+        writer = rows.writeStream.format("json").option("checkpointLocation", str(tmp_path / "checkpoint"))
+        query = writer.start(str(tmp_path / "out"))
+        try:
+            query.processAllAvailable()
+        finally:
+            query.stop()
+        files = (tmp_path / "out").glob("*.json")
+        return sorted(json.loads(line)["id"] for file in files for line in file.read_text().splitlines())
+
+    for end in (10, 20):
+        fill(cluster, topic.name, ROWS[end - 10 : end])
+        assert catch_up() == list(range(end))
+    cluster.admin().delete_topics([topic.name])
+    fill(cluster, cluster.create_topic(topic.name, partitions=2).name, ROWS[:30])
+    with pytest.raises(Exception, match="created again"):
+        catch_up()
