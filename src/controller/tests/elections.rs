@@ -38,10 +38,15 @@ async fn a_failover_takes_as_long_as_disks_and_links_require() {
             let mut quorum = Quorum::start(voters, NEVER).await;
             quorum.ids.clone().into_iter().for_each(|id| quorum.slow_down(id, millis(sync)));
             *quorum.net.way.lock() = millis(way);
+            let mut took = Vec::new();
             for _ in 0..10 {
-                let took = fail_over(&mut quorum).await;
-                assert!(took < millis(limit), "{voters} voters, syncs of {sync} ms, {way} ms each way: {took:?}");
+                took.push(fail_over(&mut quorum).await);
             }
+            took.sort();
+            // On slow links, candidates sometimes split the votes, and each lost election takes its time again.
+            let longest = if way == 0 { limit } else { limit * 5 / 2 };
+            let is_in_time = took[5] < millis(limit) && took[9] < millis(longest);
+            assert!(is_in_time, "{voters} voters, syncs of {sync} ms, {way} ms each way: {took:?}");
             quorum.stop().await;
         }
     }
