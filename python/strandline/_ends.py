@@ -26,8 +26,8 @@ def counted(rows: SupportsIndex) -> int:
 
 def last(scan: NativeScan, rows: int) -> NativeScan:
     """Return a scan of the newest rows among the last ones of each partition."""
-    ranges = [_last_of(scan, one, rows) for one in _without_limit(scan) if one[1] < one[2]]
-    if len(ranges) < 2 or not rows:
+    ranges = [_last_of(scan, one, rows) if one[1] < one[2] else one for one in _without_limit(scan)]
+    if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
     pyarrow = needs("pyarrow", "tail() of several partitions")
     table = _reading.table(scan.within(ranges).records(), False)
@@ -39,7 +39,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     for _ in range(min(rows, table.num_rows)):
         _, newest = max((records[-1][0], partition) for partition, records in left.items() if records)
         _, starts[newest] = left[newest].pop()
-    return scan.within([(partition, starts[partition], end) for partition, _, end in ranges if partition in starts])
+    return scan.within([(partition, starts.get(partition, end), end) for partition, _, end in ranges])
 
 
 def pinned(scan: NativeScan) -> NativeScan:

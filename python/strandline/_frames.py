@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime as dt
 import enum
 import json
+import math
 import numbers
 import sys
 import warnings
@@ -48,6 +49,8 @@ def exported(
     if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
         named = [*whole, *filter(None, [timestamp])]
         table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json)
+        for name in keys:
+            _check_key_cells([row.get(name) for row in data], name)
     else:
         table, json_columns = _of_frame(data, whole, timestamp, keys, is_json)
     if is_json:
@@ -77,7 +80,7 @@ def _of_rows(
         return pa.table({name: pa.nulls(0) for name in [*named, "value"]}), []
     columns, json_columns = {}, []
     for field in dict.fromkeys(field for row in rows for field in row):
-        name, cells = _name(field), [row.get(field) for row in rows]
+        name, cells = _name(field), [_unwrapped(row.get(field), field in whole) for row in rows]
         kinds = {_group(type(cell)) for cell in cells if cell is not None}
         # pyarrow adds fields to nested dicts, and converts integers beside floats.
         is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)
@@ -96,6 +99,14 @@ def _of_rows(
         # A table without columns keeps its number of rows.
         return pa.table({"row": pa.nulls(len(rows))}).select([]), []
     return pa.table(columns), json_columns
+
+
+def _unwrapped(cell: Any, is_whole: bool) -> Any:
+    """Convert what pyarrow would misread or refuse: a masked array of numpy, and a day of numpy as a timestamp."""
+    kind = type(cell).__name__
+    if is_whole and kind == "datetime64":
+        return cell.astype("datetime64[ms]")
+    return cell.tolist() if kind == "MaskedArray" else None if kind == "MaskedConstant" else cell
 
 
 def _loses_time(cells: Iterable[object]) -> bool:
@@ -129,6 +140,17 @@ def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
     raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
 
 
+def _check_key_cells(cells: list[object], name: str) -> None:
+    """Refuse whole floats beside NaN, which `to_dict` of pandas makes of integers with a null."""
+    floats = [cell for cell in cells if isinstance(cell, float)]
+    present = [number for number in floats if not math.isnan(number)]
+    if 0 < len(present) < len(floats) and all(number % 1 == 0 for number in present):
+        raise ValueError(
+            f"key: field {name!r} has whole floats and NaN, so pandas probably made floats of integers: convert them "
+            "with int(), and write None for NaN"
+        )
+
+
 def _check_key(series: pandas.Series, name: str) -> None:
     """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes.
 
@@ -136,6 +158,8 @@ def _check_key(series: pandas.Series, name: str) -> None:
     """
     import numpy as np
 
+    if series.dtype.name == "category" and series.dtype.categories.dtype.kind == "f":
+        series = series.astype(series.dtype.categories.dtype)
     if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
         return
     present = series.dropna()
@@ -159,6 +183,9 @@ def _of_frame(
         for at, name in enumerate(data.columns):
             if str(name) in keys:
                 _check_key(data.iloc[:, at], str(name))
+        for at, name in enumerate(data.index.names):
+            if str(name) in keys:
+                _check_key(data.index.get_level_values(at).to_series(), str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _of_pandas(data, whole, timestamp, is_json)
@@ -280,6 +307,8 @@ def _objects(series: pandas.Series, missing: Any, name: str, is_whole: bool) -> 
     import pyarrow as pa
 
     kinds = {type(value) for value in series[~missing]}
+    if any(kind.__name__ == "MaskedArray" for kind in kinds):
+        return _objects(series.map(lambda cell: _unwrapped(cell, False)), missing, name, is_whole)
     groups = {_group(kind) for kind in kinds}
     # pyarrow makes dates of times that come after a date.
     if len(groups) <= 1 or (is_whole and not groups >= {dt.date, dt.datetime}):

@@ -2759,6 +2759,7 @@ class Topic:
             "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
         end : like `start`, default "latest"
             The record at this position is not included; for a time, no record with this timestamp or a later one.
+            Fractions of a millisecond are cut off, as they are in the timestamps of records.
         partitions : list of int, optional
             By default all.
         columns : list of str or dict of str to str, optional
@@ -2837,6 +2838,7 @@ class Topic:
         max_wait: float | None = None,
         group_id: str | None = None,
         commit: bool = True,
+        headers: bool = True,
         isolation: Literal["read_committed", "read_uncommitted"] = "read_committed",
         tombstones: str | None = None,
         strict: bool = False,
@@ -2855,7 +2857,7 @@ class Topic:
         start : like `start` in `scan`, default "latest"
             Fixed by this call: "latest" means records that are appended after it. A time means the first record at
             or after it, and all that follow.
-        partitions, columns, key, value, schema, binary, errors, isolation, tombstones, strict
+        partitions, columns, headers, key, value, schema, binary, errors, isolation, tombstones, strict
             As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
             in an empty topic, from the first batch.
         batch_rows : int, default 65536
@@ -3050,6 +3052,7 @@ class DataDirTopic:
             "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
         end : like `start`, default "latest"
             The record at this position is not included; for a time, no record with this timestamp or a later one.
+            Fractions of a millisecond are cut off, as they are in the timestamps of records.
         partitions : list of int, optional
             By default all.
         columns : list of str or dict of str to str, optional

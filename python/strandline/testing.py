@@ -283,6 +283,8 @@ class KafkaTopic(str):
     def messages(self, count: int | None = None, timeout: float = 10.0) -> list[Message]:
         """Read all records of the topic, in the order of its partitions and offsets.
 
+        Like a consumer by default, this includes the records of aborted transactions. A scan leaves them out.
+
         Parameters
         ----------
         count : int, optional

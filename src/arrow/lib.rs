@@ -12,7 +12,7 @@
 //! | [`scan`] | a bounded snapshot ([`Scan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
-//! | `infer` | inferring the columns of JSON values |
+//! | `infer`, `untyped` | inferring the columns of JSON values, and values that the sample had no type for |
 //! | [`schema_values`] | the columns of values with a schema in a registry |
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`ScanParts`]) |
@@ -61,6 +61,7 @@ mod send;
 pub mod source;
 pub mod store;
 mod times;
+mod untyped;
 
 pub use error::{ScanError, SendError};
 pub use fetch::FetchSource;

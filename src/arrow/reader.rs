@@ -3,7 +3,7 @@
 //! Values with fields are decoded on all cores. The reader collects a few parts of the log for each core, waits until
 //! all of them are decoded, and returns them in their order. So no thread outlives a call, and memory is bounded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -105,6 +105,7 @@ impl Scan {
             may_outgrow: false,
             failed: None,
             left_out: BTreeMap::new(),
+            untyped: BTreeSet::new(),
             progress: Arc::new(Progress { offsets, done: AtomicU64::new(0) }),
         }
     }
@@ -196,6 +197,7 @@ pub struct ScanReader {
     /// The error to return after the rows before it.
     failed: Option<ScanError>,
     left_out: BTreeMap<String, u64>,
+    untyped: BTreeSet<String>,
     progress: Arc<Progress>,
 }
 
@@ -214,6 +216,11 @@ impl ScanReader {
     /// inferred from a sample. Each has the number of records with this field, among those read so far.
     pub fn left_out(&self) -> &BTreeMap<String, u64> {
         &self.left_out
+    }
+
+    /// Returns the columns that [`Shape::untyped`] has found in the rows so far.
+    pub fn untyped(&self) -> &BTreeSet<String> {
+        &self.untyped
     }
 
     /// Returns the next rows; `None` at the end. After an error there are no more.
@@ -268,6 +275,7 @@ impl ScanReader {
             return Err(ScanError::Outgrown);
         }
         left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
+        self.untyped.extend(self.shape.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {

@@ -80,7 +80,7 @@ def _field_name(column: str, own: tuple[str, ...]) -> str:
 
 class _Reader:
     def __init__(self, request: _Request, schema: Any) -> None:
-        self.request, self.schema = request, to_arrow_schema(schema)
+        self.request, self.schema = request, to_arrow_schema(schema, timezone="UTC")
 
     def read(self, partition: Any) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a split in Spark's types. A field that no schema of these records has is null."""

@@ -88,13 +88,14 @@ class Store:
         self._group.close()
 
     def create(self, topic: str, **options: Any) -> None:
-        """Create a topic unless it exists."""
+        """Create a topic unless it exists. If an input is replicated, it gets as many replicas."""
         if topic not in self._topics:
             try:
                 _ = self.client.topic(topic).partitions
             except errors.UnknownTopicOrPartitionError:
+                factor = max(self.client.topic(it.topic).replication_factor for it in self.spec.rows.values())
                 with suppress(errors.TopicAlreadyExistsError):
-                    self.client.create_topic(topic, **options)
+                    self.client.create_topic(topic, replication_factor=factor if factor > 1 else None, **options)
             self._topics.add(topic)
 
     def settled(self, topic: str, deadline: float = math.inf) -> None:

@@ -1,9 +1,10 @@
 //! The rows of a followed topic that wait for more, until they make a record batch.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_client::consumer::FetchedBatch;
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{Timestamp, TopicPartition};
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
@@ -61,6 +62,22 @@ impl Gathered {
             rows = rows.saturating_sub(count);
         }
         taken
+    }
+
+    /// Drops the rows of each partition until its first one at or after `start`, and adds it to `begun` then.
+    pub(super) fn begin_at(&mut self, start: Timestamp, begun: &mut BTreeSet<i32>) {
+        let since = self.since;
+        for mut batch in std::mem::take(self).batches {
+            let partition = batch.partition().partition;
+            if !begun.contains(&partition) {
+                let Some(first) = batch.records().position(|record| record.timestamp >= start) else { continue };
+                if first > 0 {
+                    batch.split_to(first);
+                }
+                begun.insert(partition);
+            }
+            self.push(batch, since);
+        }
     }
 
     /// Drops the rows of these partitions.

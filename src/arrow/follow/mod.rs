@@ -14,7 +14,7 @@
 mod gathered;
 mod steering;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
 use strandline_client::network::MetadataScope;
 use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
-use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
 use self::gathered::{Gathered, Limits};
@@ -32,7 +32,7 @@ use super::ScanError;
 use super::json::{Inference, count};
 use super::parts::ScanParts;
 use super::rows::{Finished, Rows};
-use super::schema::Shape;
+use super::schema::{Column, Shape};
 
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -49,6 +49,9 @@ pub struct Follow {
     /// The start offset of each partition without a committed offset; without an entry, a partition starts at its first
     /// record.
     begins: BTreeMap<i32, Offset>,
+    /// If it starts at a time: that time, and the partitions that have reached it or have another position.
+    start: Option<Timestamp>,
+    begun: BTreeSet<i32>,
     shape: Shape,
     schema: SchemaRef,
     limits: Limits,
@@ -105,6 +108,8 @@ impl Follow {
             topic_id: parts.topic_id,
             all,
             begins,
+            start: parts.times.start,
+            begun: BTreeSet::new(),
             schema: parts.shape.schema(),
             shape: parts.shape.clone(),
             limits: Limits { batch_rows: parts.batch_rows.max(1), max_wait },
@@ -165,6 +170,9 @@ impl Follow {
         let deadline = timeout.map(|timeout| self.now() + timeout);
         loop {
             self.place().await?;
+            if let Some(start) = self.start {
+                self.gathered.begin_at(start, &mut self.begun);
+            }
             let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
             if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                 return Ok(None);
@@ -281,8 +289,10 @@ impl Follow {
         let committed = self.consumer.committed(&self.unplaced).await?;
         for name in std::mem::take(&mut self.unplaced) {
             if self.gathered.stays(&name, committed.contains_key(&name)) {
+                self.begun.insert(name.partition);
                 continue;
             }
+            self.begun.remove(&name.partition);
             match self.begins.get(&name.partition) {
                 Some(offset) => self.consumer.seek(&name, *offset)?,
                 None => self.consumer.seek_to_beginning(&[name])?,
@@ -358,7 +368,9 @@ impl Follow {
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
+        let has_headers = self.shape.columns.iter().any(|(_, column)| *column == Column::Headers);
         self.shape = Shape { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
+        self.shape.columns.retain(|(_, column)| has_headers || *column != Column::Headers);
         self.schema = self.shape.schema();
         Ok(())
     }

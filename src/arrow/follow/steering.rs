@@ -30,6 +30,7 @@ impl Follow {
             self.consumer.seek(&name, *offset)?;
             self.gathered.forget(std::slice::from_ref(&name));
             self.unplaced.retain(|other| *other != name);
+            self.begun.insert(*partition);
             self.positions.insert(*partition, *offset);
             self.given.insert(name, CommittedOffset::new(*offset));
             Ok(())

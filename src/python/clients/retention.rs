@@ -1,7 +1,7 @@
 //! Warns a producer whose records are older than the retention of their topic: brokers accept and soon delete them.
 //!
-//! The configs of a topic are requested once, at its first record with an old timestamp. If they are not available, for
-//! example without the permission, there is no warning.
+//! The configs of a topic are requested at a record with an old timestamp, and again after a while, because they may
+//! change. If they are not available, for example without the permission, there is no warning and no further request.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,26 +18,29 @@ use crate::source::Source;
 const RECENT: i64 = 60_000;
 /// How long the request for the configs may take.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// How many milliseconds the configs of a topic count as known.
+const KNOWN: i64 = 2_000;
 const HOUR: i64 = 3_600_000;
 
-/// The age in milliseconds from which the records of a topic are checked; `i64::MAX` if no more are.
+/// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
 #[derive(Default)]
-pub(crate) struct Retention(Mutex<HashMap<String, i64>>);
+pub(crate) struct Retention(Mutex<HashMap<String, (i64, Timestamp)>>);
 
 impl Retention {
     /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
     /// until then.
     pub(crate) fn claim(&self, source: &Source, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
         let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
-        let age = source.now().saturating_sub(timestamp);
+        let now = source.now();
+        let age = now.saturating_sub(timestamp);
         if age <= RECENT {
             return None;
         }
         let mut limits = self.0.lock();
-        if limits.get(topic).is_some_and(|limit| age <= *limit) {
+        if limits.get(topic).is_some_and(|(limit, until)| age <= *limit && now < *until) {
             return None;
         }
-        limits.insert(topic.to_owned(), i64::MAX);
+        limits.insert(topic.to_owned(), (i64::MAX, Timestamp::MAX));
         Some(age)
     }
 
@@ -46,7 +49,7 @@ impl Retention {
         let admin = source.admin().ok()?;
         let limit = tokio::time::timeout(PATIENCE, limit(admin, topic)).await.ok()??;
         if age <= limit {
-            self.0.lock().insert(topic.to_owned(), limit);
+            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(KNOWN)));
             return None;
         }
         let old = match age / HOUR {
@@ -62,11 +65,11 @@ impl Retention {
     }
 }
 
-/// Returns `retention.ms` of a topic, if it deletes records by the timestamps of their producers.
+/// Returns `retention.ms` of a topic; `i64::MAX` unless it deletes records by the timestamps of their producers.
 async fn limit(admin: &Admin, topic: &str) -> Option<i64> {
     let described = admin.describe_configs(&[Resource::Topic(topic.to_owned())], false).await.ok()?;
     let configs = described.into_iter().next()?.1.ok()?;
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";
-    value("retention.ms")?.parse().ok().filter(|limit| applies && *limit >= 0)
+    value("retention.ms")?.parse().ok().map(|limit| if applies && limit >= 0 { limit } else { i64::MAX })
 }

@@ -128,6 +128,7 @@ pub(crate) fn send<'py>(
             Err(error) => Some(Err(error)),
         })?
         .map_err(error)?;
+        sender.oldest().map(|oldest| convert::millis(py, oldest)).transpose()?;
         inner.warn_if_old(py, &topic.name, sender.oldest())?;
         report(py, sender.into_report())
     })
@@ -170,10 +171,11 @@ pub(crate) fn send_later(
             Some(age) => inner.retention.check(&inner.source, &topic.name, age).await,
             None => None,
         };
-        Ok::<_, SendError>((sent, warning))
+        Ok::<_, SendError>((sent, oldest, warning))
     };
     Ok(Call::raw(sending, |py, done| {
-        let (sent, warning) = done.map_err(error)?;
+        let (sent, oldest, warning) = done.map_err(error)?;
+        oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
         source::warn(py, warning.as_slice())?;
         Ok(report(py, sent)?.unbind())
     }))

@@ -275,7 +275,7 @@ impl Topic {
     /// start : like `start` in `scan`, default "latest"
     ///     Fixed by this call: "latest" means records that are appended after it. A time means the first record at
     ///     or after it, and all that follow.
-    /// partitions, columns, key, value, schema, binary, errors, isolation, tombstones, strict
+    /// partitions, columns, headers, key, value, schema, binary, errors, isolation, tombstones, strict
     ///     As in `scan`. Without a `schema`, the fields of JSON are inferred from the topic's existing records;
     ///     in an empty topic, from the first batch.
     /// batch_rows : int, default 65536
@@ -316,11 +316,11 @@ impl Topic {
     /// [{'offset': 1, 'key': 'AA'}]
     #[pyo3(
         signature = (
-            start=None, *, partitions=None, columns=None, key="binary", value="binary", schema=None, binary="auto",
+            start=None, *, partitions=None, columns=None, headers=true, key="binary", value="binary", schema=None, binary="auto",
             errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true, isolation="read_committed",
             tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None
         ),
-        text_signature = "($self, start='latest', *, partitions=None, columns=None, key='binary', value='binary', \
+        text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key='binary', value='binary', \
             schema=None, binary='auto', errors='raise', batch_rows=None, max_wait=None, group_id=None, commit=True, \
             isolation='read_committed', tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
     )]
@@ -331,6 +331,7 @@ impl Topic {
         start: Option<&Bound<'py, PyAny>>,
         partitions: Option<Vec<i32>>,
         columns: Option<&Bound<'py, PyAny>>,
+        headers: bool,
         key: &str,
         value: &str,
         schema: Option<&Bound<'py, PyAny>>,
@@ -362,7 +363,7 @@ impl Topic {
             batch_rows,
             limit,
             isolation,
-            headers: true,
+            headers,
             read_to_end: false,
             tombstones,
             strict,

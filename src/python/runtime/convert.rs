@@ -286,7 +286,7 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
 
 /// Returns a number of milliseconds, with a warning if it looks like seconds.
 #[inline]
-fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
+pub(crate) fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
     if SECONDS.contains(&number) {
         warn(
             py,

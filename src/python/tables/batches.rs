@@ -15,9 +15,9 @@ use pyo3::types::PyCapsule;
 
 use strandline::arrow::{Progress, Scan, ScanError, ScanReader};
 
-use crate::runtime;
 use crate::runtime::{Apart, Home, errors};
 use crate::tables::capsules::{ARRAY, SCHEMA, STREAM};
+use crate::{runtime, source};
 
 /// Warns about fields that have no column, if there are any.
 pub(crate) fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
@@ -26,6 +26,23 @@ pub(crate) fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>
     }
     let fields: Vec<(&String, &u64)> = left_out.iter().collect();
     py.import("strandline.scan")?.getattr("_left_out")?.call1((topic, fields)).map(drop)
+}
+
+/// Warns about columns in which values may have become text.
+pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
+    let sentence = |name| {
+        format!(
+            "column {name} had no value when the types were inferred, so it is text, and a number in it becomes text \
+             too: give a schema with its type"
+        )
+    };
+    source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
+}
+
+/// Warns about all that a reader has noted.
+fn warn_at_end(py: Python<'_>, topic: &str, reader: &ScanReader) -> PyResult<()> {
+    warn(py, topic, reader.left_out())?;
+    warn_of_untyped(py, reader.untyped())
 }
 
 /// A reader for code that may not be Python: at its end it warns about fields that have no column.
@@ -46,11 +63,11 @@ impl Iterator for Warning {
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.reader.next();
-        let left_out = self.reader.left_out();
+        let has_notes = !self.reader.left_out().is_empty() || !self.reader.untyped().is_empty();
         // Some consumers ask once more at the end.
-        if next.is_none() && !std::mem::replace(&mut self.ended, true) && !left_out.is_empty() {
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) && has_notes {
             // While the interpreter exits, the warning cannot be shown.
-            let warned = Python::try_attach(|py| warn(py, &self.topic, left_out));
+            let warned = Python::try_attach(|py| warn_at_end(py, &self.topic, &self.reader));
             return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
         }
         next
@@ -121,7 +138,7 @@ impl NativeBatches {
         match batches.next(py)? {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
             Ok(None) => {
-                warn(py, &self.topic, batches.reader.lock().left_out())?;
+                warn_at_end(py, &self.topic, &batches.reader.lock())?;
                 Ok(None)
             }
             Err(ScanError::Outgrown) => {

@@ -19,7 +19,7 @@ use strandline::arrow::schema::{Inferred, OnError};
 use strandline::arrow::source::SharedSource;
 use strandline::arrow::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
 use strandline::client::offsets::CommittedOffset;
-use strandline::common::ids::{Offset, TopicPartition};
+use strandline::common::ids::{Offset, TopicPartition, Uuid};
 use strandline::protocol::ErrorCode;
 
 use crate::runtime::{Home, convert, errors};
@@ -91,11 +91,11 @@ pub(crate) fn fix<'py>(
     let mut shape = Shape {
         key: match given.key {
             "schema" => Decoding::Binary,
-            key => Decoding::parse("key", key).map_err(errors::scan)?,
+            key => decoding("key", key, "schema")?,
         },
         value: match given.value {
             "json" | "schema" | "debezium" => Decoding::Binary,
-            value => Decoding::parse("value", value).map_err(errors::scan)?,
+            value => decoding("value", value, "json, schema, debezium")?,
         },
         binary: layout(given.binary)?,
         on_error: OnError::parse(given.errors).map_err(errors::scan)?,
@@ -202,6 +202,11 @@ pub(crate) fn fix<'py>(
         source::warn(py, &[sentence])?;
     }
     Ok(Fixed { scan, auto, lacks_fields, columns })
+}
+
+/// Parses the format of plain bytes. The error names the `others` too.
+fn decoding(what: &str, name: &str, others: &str) -> PyResult<Decoding> {
+    Decoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
 }
 
 /// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
@@ -432,6 +437,15 @@ impl NativeScan {
     fn commit(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         let (source, group) = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
         let (admin, topic) = (source.admin()?, self.topic()?);
+        let id = self.scan.get()?.parts().topic_id;
+        let views = runtime::wait(py, admin.describe_topics(&[topic.to_owned()]))?.map_err(errors::client)?;
+        for (_, view) in views {
+            if ![id, Uuid::ZERO].contains(&view.map_err(errors::client)?.id) && !id.is_zero() {
+                let sentence =
+                    format!("topic {topic} was created again since the scan, so its offsets are not committed");
+                return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_ID, sentence));
+            }
+        }
         let named = |(partition, offset)| (TopicPartition::new(topic, partition), CommittedOffset::new(offset));
         let offsets = offsets.into_iter().map(named).collect();
         runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(errors::client)

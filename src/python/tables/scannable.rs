@@ -1,5 +1,8 @@
 //! `scan` and its short forms: the same for a topic of a cluster and for a topic in a data dir.
 
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
 /// Gives a class the method `scan` and its short forms. Its method `origin` returns where the records are, and the topic's name.
 macro_rules! scannable {
     ($class:ident) => {
@@ -19,6 +22,7 @@ macro_rules! scannable {
             ///     "15m", "12h", "7d"), "earliest", "latest", or `committed(group_id)`, which needs a running cluster.
             /// end : like `start`, default "latest"
             ///     The record at this position is not included; for a time, no record with this timestamp or a later one.
+            ///     Fractions of a millisecond are cut off, as they are in the timestamps of records.
             /// partitions : list of int, optional
             ///     By default all.
             /// columns : list of str or dict of str to str, optional
@@ -178,7 +182,7 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                slf.call_method("scan", (), options)?.call_method0("to_pandas")
+                $crate::tables::scannable::read(slf.as_any(), "to_pandas", options)
             }
 
             /// Read the topic into a `polars.DataFrame`: short for `scan(**options).to_polars()`.
@@ -192,7 +196,7 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                slf.call_method("scan", (), options)?.call_method0("to_polars")
+                $crate::tables::scannable::read(slf.as_any(), "to_polars", options)
             }
 
             /// Read the topic into a `pyarrow.Table`: short for `scan(**options).to_pyarrow()`.
@@ -206,10 +210,25 @@ macro_rules! scannable {
                 slf: &Bound<'py, Self>,
                 options: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                slf.call_method("scan", (), options)?.call_method0("to_pyarrow")
+                $crate::tables::scannable::read(slf.as_any(), "to_pyarrow", options)
             }
         }
     };
 }
 
 pub(crate) use scannable;
+
+/// Scans a topic and calls a method of the scan, which gets the option `progress`.
+pub(crate) fn read<'py>(
+    topic: &Bound<'py, PyAny>,
+    method: &str,
+    options: Option<&Bound<'py, PyDict>>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let (options, own) =
+        (options.map_or_else(|| Ok(PyDict::new(topic.py())), PyDictMethods::copy)?, PyDict::new(topic.py()));
+    if let Some(progress) = options.get_item("progress")? {
+        options.del_item("progress")?;
+        own.set_item("progress", progress)?;
+    }
+    topic.call_method("scan", (), Some(&options))?.call_method(method, (), Some(&own))
+}

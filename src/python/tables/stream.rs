@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use arrow_array::{Array as _, RecordBatch};
+use arrow_array::RecordBatch;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use futures_util::future::select_all;
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use strandline::client::offsets::{CommittedOffset, Committer};
 use strandline::common::ids::{Offset, TopicPartition};
 use strandline::config::Scope;
 
+use crate::runtime;
 use crate::runtime::{Close, Closing, Home, convert, errors, types};
 use crate::source::Source;
 use crate::tables::batches::NativeBatch;
@@ -30,7 +31,6 @@ use crate::tables::capsules::SCHEMA;
 use crate::tables::origin::Origin;
 use crate::tables::scan::{Fixed, ScanArguments};
 use crate::tables::{batches, scan};
-use crate::{runtime, source};
 
 /// How long a stream that is dropped or closed may take to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
@@ -83,32 +83,24 @@ impl Inner {
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         batches::warn(py, topic, &new)?;
-        batch.map_or(Ok(()), |batch| source::warn(py, &self.check_untyped(follow, batch)))
+        batch.map_or(Ok(()), |batch| batches::warn_of_untyped(py, &self.check_untyped(follow, batch)))
     }
 
     /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
-    /// the next batch decides. Otherwise they are text; returns a warning for each that has its first value.
+    /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
     fn check_untyped(&self, follow: &mut Follow, batch: &RecordBatch) -> Vec<String> {
         let shape = follow.shape();
         let Some(json) = &shape.json else { return Vec::new() };
-        let fields = shape.columns.iter().filter_map(|(name, column)| match column {
-            Column::Field(index) => Some((name, json.fields().get(*index)?.data_type().is_null())),
+        let mut fields = shape.columns.iter().filter_map(|(_, column)| match column {
+            Column::Field(index) => json.fields().get(*index),
             _ => None,
         });
-        if self.named.is_some() && fields.clone().all(|(_, is_untyped)| is_untyped) {
+        if self.named.is_some() && fields.all(|field| field.data_type().is_null()) {
             follow.infer_from_first_rows(self.named.clone());
             return Vec::new();
         }
-        let has_value = |name: &str| batch.column_by_name(name).is_some_and(|it| it.logical_null_count() < it.len());
         let mut known = self.as_text.lock();
-        let new = fields.filter(|(name, is_untyped)| *is_untyped && has_value(name) && known.insert((*name).clone()));
-        new.map(|(name, _)| {
-            format!(
-                "column {name} had no value when the types of the stream were inferred, so it is text, and a number \
-                 in it becomes text too: give a schema with its type"
-            )
-        })
-        .collect()
+        shape.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
     fn check_open(&self) -> PyResult<()> {

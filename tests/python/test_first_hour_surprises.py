@@ -1,0 +1,96 @@
+"""What a notebook does between two cells must not give wrong rows without a sign."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+
+START = 1_600_000_000_000
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(clock="manual") as cluster:
+        cluster.create_topic("t", retention_ms=-1)
+        yield cluster
+
+
+@pytest.fixture
+def producer(cluster: sl.Cluster) -> sl.Producer:
+    return cluster.producer(linger_ms=0)
+
+
+def test_offsets_are_not_committed_for_a_topic_that_was_created_again(
+    cluster: sl.Cluster, producer: sl.Producer
+) -> None:
+    producer.send("t", "a").result()
+    scan = cluster.topic("t").scan(sl.committed("nightly"))
+    cluster.admin().delete_topics(["t"])
+    cluster.create_topic("t")
+    with pytest.raises(sl.KafkaError, match="created again"):
+        scan.commit()
+
+
+def test_the_warning_about_retention_follows_the_topic(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    producer.send("t", "a", timestamp=START).result()
+    cluster.admin().alter_configs(topic="t", set={"retention.ms": 1_000})
+    cluster.clock.advance("3s")
+    with pytest.warns(UserWarning, match="retention may delete it"):
+        producer.send("t", "b", timestamp=START)
+
+
+@pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [1]), ({"a": None}, {"a": True})])
+def test_a_value_that_becomes_text_is_reported(
+    cluster: sl.Cluster, producer: sl.Producer, usual: Any, rare: Any
+) -> None:
+    producer.send_table("t", [{"id": n, "x": rare if n == 777 else usual} for n in range(3_000)])
+    with pytest.warns(UserWarning, match="column x had no value"):
+        list(cluster.topic("t").scan(value="json").to_batches())
+    with pytest.warns(UserWarning, match="column x had no value"):
+        pa.table(cluster.topic("t").scan(value="json"))
+    with (
+        cluster.topic("t").stream(777, value="json", max_wait=0) as stream,
+        pytest.warns(UserWarning, match="column x"),
+    ):
+        next(stream)
+
+
+@pytest.mark.parametrize("group_id", [None, "later"])
+def test_a_stream_waits_for_its_start_time(cluster: sl.Cluster, producer: sl.Producer, group_id: str | None) -> None:
+    start = np.datetime64(START + 5, "ms")
+    with cluster.topic("t").stream(start, value="json", headers=False, max_wait=0, group_id=group_id) as stream:
+        producer.send_table("t", [{"n": n, "at": START + n} for n in (0, 9, 1)], timestamp="at")
+        batch = next(stream)
+        assert (batch["n"].to_pylist(), "headers" in batch.schema.names) == ([9, 1], False)
+
+
+def test_float_keys_from_a_null_are_refused_in_each_form(producer: sl.Producer) -> None:
+    frame = pd.DataFrame({"id": [1, None], "v": [1, 2]})
+    for data in (frame.set_index("id"), frame.to_dict("records"), frame.astype({"id": "category"})):
+        with pytest.raises(ValueError, match="made floats of integers"):
+            producer.send_table("t", data, key="id")
+
+
+def test_timestamps_of_a_table(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    with pytest.warns(UserWarning, match="multiply seconds"):
+        producer.send_table("t", [{"at": START // 1_000, "a": 1}], timestamp="at")
+    producer.send_table("t", [{"at": np.datetime64("2020-01-01"), "a": 1}], timestamp="at")
+    assert cluster.topic("t").to_polars(progress=False)["timestamp"].dt.year().to_list() == [1970, 2020]
+
+
+def test_a_masked_value_is_null(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    row = {"a": np.ma.array([1, 2], mask=[0, 1])}
+    for data in ([row], pd.DataFrame([row])):
+        producer.send_table("t", data)
+    assert cluster.topic("t").to_pyarrow()["value"].to_pylist() == [b'{"a":[1,null]}'] * 2
+
+
+def test_the_positions_of_a_tail_have_all_partitions(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    topic = cluster.create_topic("parts", partitions=3)
+    producer.send_table("parts", [{"p": n % 2, "n": n} for n in range(6)], partition="p")
+    assert topic.tail(1).positions == {0: 3, 1: 3, 2: 0}
