@@ -56,7 +56,7 @@ def check(handler: Any, *, is_async: bool) -> None:
 def wait_for(result: object) -> None:
     """Wait for the work that a handler has returned in a thread, if any."""
     if isinstance(result, Future):
-        result.result()
+        wait_for(result.result())
     elif isinstance(result, CoroutineType | asyncio.Future):
         if isinstance(result, CoroutineType):
             result.close()
@@ -69,11 +69,11 @@ def wait_for(result: object) -> None:
 async def await_for(result: object) -> None:
     """Await the work that a handler has returned in an event loop, if any."""
     if isinstance(result, Future):
-        await asyncio.wrap_future(result)
+        await await_for(await asyncio.wrap_future(result))
     elif inspect.isawaitable(result):
         returned = await result
-        # An `async def` may return the call of another one.
-        if isinstance(returned, CoroutineType):
+        # An `async def` may return work too.
+        if isinstance(returned, Future) or inspect.isawaitable(returned):
             await await_for(returned)
     else:
         _refuse_generator(result)

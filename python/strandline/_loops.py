@@ -10,6 +10,7 @@ import gc
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from types import CodeType, CoroutineType, FrameType
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 # `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
 _GENERATORS = 0x20 | 0x200
+# `inspect.CO_VARARGS`.
+_VARARGS = 0x04
 # The modules whose `map` and its siblings take many items before the first is done.
 _POOLS = frozenset(
     {"concurrent.futures._base", "concurrent.futures.process", "multiprocessing.pool", "joblib.parallel"}
@@ -43,10 +46,10 @@ def check_job(job: object) -> None:
     holders = gc.get_referrers(job)
     # The arguments of a call are a tuple or a dict, and an object may have its attributes in a dict.
     containers = [holder for holder in holders if type(holder) in (tuple, dict)]
-    for _ in range(2):
+    for _ in range(3):
         found = gc.get_referrers(*containers) if containers else []
         holders += found
-        containers = [holder for holder in found if type(holder) is dict and "__name__" not in holder]
+        containers = [it for it in found if type(it) is partial or (type(it) is dict and "__name__" not in it)]
     # Before Python 3.11 the frame of a coroutine is an object of its own.
     frames = [holder for holder in holders if type(holder) is FrameType and sys.version_info < (3, 11)]
     holders += gc.get_referrers(*frames) if frames else []
@@ -67,11 +70,19 @@ def _works_on(holder: Any, job: object) -> bool:
             return False
         code = frame.f_code
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-        is_argument = any(frame.f_locals.get(name) is job for name in parameters)
+        others = frame.f_locals.get(code.co_varnames[len(parameters)]) if code.co_flags & _VARARGS else None
+        arguments = [*map(frame.f_locals.get, parameters), *(others if type(others) is tuple else ())]
+        is_argument = any(argument is job for argument in arguments)
         return is_argument and not _is_heartbeat(code, frame.f_locals.values())
     if issubclass(kind, threading.Thread):
-        arguments = [*getattr(holder, "_args", ()), *getattr(holder, "_kwargs", {}).values()]
-        target = getattr(holder, "_target", None)
+        if isinstance(holder, threading.Timer):
+            target: Any = None if holder.finished.is_set() else holder.function
+            arguments = [*holder.args, *holder.kwargs.values()] if target else []
+        else:
+            target = getattr(holder, "_target", None)
+            arguments = [*getattr(holder, "_args", ()), *getattr(holder, "_kwargs", {}).values()]
+        if isinstance(target, partial):
+            target, arguments = target.func, [*arguments, *target.args, *target.keywords.values()]
         if not holder.is_alive() or not any(argument is job for argument in arguments):
             return False
         return not _is_heartbeat(getattr(target, "__code__", None), [*arguments, *_variables(target)])

@@ -36,7 +36,7 @@ IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=N
 
 
 class Worked(NamedTuple):
-    """How many messages were processed, and how many were given up after their last try."""
+    """How many handlers returned, whatever they decided about their job, and how many messages failed to the end."""
 
     done: int
     failed: int

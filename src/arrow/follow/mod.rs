@@ -197,7 +197,10 @@ impl Follow {
             let wait = wait.min(fresh.max(Duration::from_millis(100)));
             let room = self.limits.batch_rows - self.gathered.rows;
             let Polled { events, batches } = match self.consumer.poll(Some(room), wait).await {
-                Err(ClientError::NoOffset(name)) => return Err(self.overtaken(name).await),
+                Err(ClientError::NoOffset(name)) => {
+                    self.look_at_topic()?;
+                    return Err(self.overtaken(name).await);
+                }
                 polled => polled?,
             };
             let now = self.now();

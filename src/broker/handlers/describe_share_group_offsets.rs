@@ -32,6 +32,8 @@ use crate::shares::SharePartitions;
 
 /// The timestamp for the end of a log.
 const LATEST: i64 = -1;
+/// The one that requests its start.
+const EARLIEST: i64 = -2;
 
 pub(super) async fn handle(
     groups: &Groups,
@@ -152,8 +154,12 @@ fn count(
 async fn progress(groups: &Groups, states: &ShareStates, key: &ShareKey) -> Result<(i64, i32, i64), ErrorCode> {
     let summary = states.until_done(5, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
+    let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
     let lag = match end {
-        Ok(end) if summary.start >= 0 && summary.done >= 0 => (end - summary.start - i64::from(summary.done)).max(0),
+        // Deleted records are not done, but no member gets them.
+        Ok(end) if summary.start >= 0 && summary.done >= 0 => {
+            (end - summary.start - i64::from(summary.done)).min(end - log_start).max(0)
+        }
         _ => -1,
     };
     Ok((summary.start, summary.leader_epoch.max(0), lag))

@@ -112,11 +112,17 @@ impl Fetcher {
         let mut leaderless = false;
         let mut requests: HashMap<NodeId, Vec<PartitionRequest>> = HashMap::new();
         let mut held: HashSet<NodeId> = self.busy.lock().clone();
-        for partition in self.assignment.lock().iter_mut() {
+        let (mut assignment, mut created_again) = (self.assignment.lock(), Vec::new());
+        for partition in assignment.iter_mut() {
             if now < partition.not_before {
                 wake_at = Some(wake_at.map_or(partition.not_before, |at| at.min(partition.not_before)));
             }
             if !partition.wants_more(now) {
+                continue;
+            }
+            let topic_id = view.topic_id(&partition.name.topic);
+            if !partition.enter_topic(topic_id) {
+                created_again.push(partition.name.clone());
                 continue;
             }
             let name = &partition.name;
@@ -133,9 +139,15 @@ impl Fetcher {
                 held.insert(node);
                 continue;
             }
-            let ask = Ask { topic_id: view.topic_id(&name.topic), from: partition.fetch_from, leader_epoch };
+            let ask = Ask { topic_id, from: partition.fetch_from, leader_epoch };
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
             requests.entry(node).or_default().push(PartitionRequest { name, stamp, ask, from_leader });
+        }
+        created_again.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
+        drop(assignment);
+        if !created_again.is_empty() {
+            self.locate();
+            wake_at = Some(now + self.config.retry.after(1));
         }
         if leaderless {
             self.refresh_assigned();

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex::Regex;
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 
 use super::batch::{Fetched, FetchedBatch};
 use super::session::Marks;
 use crate::ClientError;
 use crate::config::OffsetReset;
 use crate::metadata::ClusterView;
-use crate::offsets::{CommittedOffset, LATEST};
+use crate::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 /// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
 /// follow.
@@ -98,6 +98,8 @@ pub(super) struct Partition {
     /// No request is sent for it before this time, on the monotonic clock.
     pub(super) not_before: Duration,
     pub(super) failures: u32,
+    /// The topic in which its position was used so far; zero if there is none.
+    topic_id: Uuid,
 }
 
 /// Whether a leader's log diverges from the records that were read.
@@ -158,6 +160,7 @@ impl Assignment {
             marks: Marks { high_watermark: -1, last_stable: -1, log_start: -1 },
             preferred: None,
             not_before: Duration::ZERO,
+            topic_id: Uuid::ZERO,
             failures: 0,
         });
     }
@@ -170,6 +173,18 @@ impl Assignment {
     pub(super) fn clear(&mut self) {
         self.partitions.clear();
         self.errors.clear();
+    }
+
+    /// Gives up the position of a partition whose topic was created again. All records of the new topic are unread, so
+    /// it starts at the first one, unless the policy forbids a reset.
+    pub(super) fn created_again(&mut self, name: &TopicPartition, policy: OffsetReset) {
+        match policy {
+            OffsetReset::None => self.fail(name, ClientError::NoOffset(name.clone())),
+            _ => {
+                tracing::warn!(partition = %name, "the topic was created again, so it is read from its beginning");
+                self.seek(name, Position::Reset(EARLIEST));
+            }
+        }
     }
 
     /// Stores an error of a partition until the caller receives it, unless there is one already.
@@ -232,7 +247,7 @@ impl Assignment {
         partition.fetched.clear();
         (partition.fetching, partition.locating) = (false, false);
         (partition.fetched_epoch, partition.compared_epoch) = (-1, -1);
-        partition.leader_epoch = -1;
+        (partition.leader_epoch, partition.topic_id) = (-1, Uuid::ZERO);
         (partition.preferred, partition.reset_by) = (None, None);
         (partition.failures, partition.not_before) = (0, Duration::ZERO);
         partition.fetch_from = if let Position::At(offset) = place { offset } else { -1 };
@@ -334,6 +349,14 @@ impl Partition {
         (self.place, self.reset_by) = (Position::Reset(timestamp), Some(policy));
         self.fetched.clear();
         Ok(())
+    }
+
+    /// Notes that its position is used in the topic with this id. Returns `false` if it is that of another topic.
+    pub(super) fn enter_topic(&mut self, id: Uuid) -> bool {
+        if self.topic_id.is_zero() {
+            self.topic_id = id;
+        }
+        id.is_zero() || self.topic_id == id
     }
 
     /// Returns whether a leader of this epoch may lack records that were read from an earlier leader.

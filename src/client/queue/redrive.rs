@@ -201,32 +201,43 @@ async fn send_back(
     origin: Option<(TopicPartition, Offset)>,
 ) -> Result<bool> {
     let Some((partition, offset)) = origin else { return Ok(false) };
-    if header(letter, "omitted").is_none() && (letter.key.is_some() || letter.value.is_some()) {
+    let has_copy = header(letter, "omitted").is_none() && (letter.key.is_some() || letter.value.is_some());
+    // A broker copies only the key and the value. Its reasons begin with this word, and those of workers do not.
+    let lacks_headers = header(letter, "message").is_some_and(|reason| reason.starts_with("Offset "));
+    let batch = if has_copy && !lacks_headers { None } else { batch_at(admin, &partition, offset).await? };
+    // In a topic that was deleted and created again, another record has this offset.
+    let timestamp = header(letter, "timestamp").and_then(|text| text.parse::<i64>().ok());
+    let is_original = |record: &RecordView<'_>| {
+        let is_copied = !has_copy || (record.key, record.value) == (letter.key, letter.value);
+        record.offset == offset && is_copied && timestamp.is_none_or(|timestamp| timestamp == record.timestamp)
+    };
+    if let Some(record) = batch.as_ref().and_then(|batch| batch.records().next()).filter(is_original) {
+        let headers: Vec<Header<'_>> = record.headers.collect();
+        return send(producer, &partition, record.key, record.value, &headers).await.map(|()| true);
+    }
+    if has_copy {
         let own = own_headers(letter);
         let kept = letter.headers.enumerate().filter(|(index, header)| *index < own || !header.key.starts_with(PREFIX));
         let headers: Vec<Header<'_>> = kept.map(|(_, header)| header).collect();
         let key = letter.key.filter(|_| header(letter, "keyless").is_none());
-        return send(producer, &partition, key, letter.value, &headers).await.map(|()| true);
+        send(producer, &partition, key, letter.value, &headers).await?;
     }
+    Ok(has_copy)
+}
+
+/// Returns the records of a batch from `offset` on; `None` if the log lacks that offset.
+async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> Result<Option<FetchedBatch>> {
     let fetch =
         FetchBatches { partition: partition.clone(), offset, max_bytes: 1, read_committed: false, check_crcs: true };
     let fetched = match fetch.fetch(admin.network(), admin.timeout()).await {
-        Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(false),
+        Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(None),
         fetched => fetched?,
     };
     let Some(Ok(size)) = batches(&fetched.batches).next().map(|batch| batch.map(|batch| batch.size_in_bytes())) else {
-        return Ok(false);
+        return Ok(None);
     };
     let batch = FetchedBatch::new(&Arc::new(partition.clone()), fetched.batches.slice(..size), offset);
-    let batch = batch.map_err(|error| ClientError::invalid(format!("{partition} at offset {offset}: {error}")))?;
-    let record = batch.as_ref().and_then(|batch| batch.records().next()).filter(|record| record.offset == offset);
-    // In a topic that was deleted and created again, another record has this offset.
-    let timestamp = header(letter, "timestamp").and_then(|text| text.parse::<i64>().ok());
-    let Some(record) = record.filter(|record| timestamp.is_none_or(|timestamp| timestamp == record.timestamp)) else {
-        return Ok(false);
-    };
-    let headers: Vec<Header<'_>> = record.headers.collect();
-    send(producer, &partition, record.key, record.value, &headers).await.map(|()| true)
+    batch.map_err(|error| ClientError::invalid(format!("{partition} at offset {offset}: {error}")))
 }
 
 async fn send(

@@ -1,0 +1,118 @@
+"""Work that a handler only starts, topics that are deleted under a worker, and the broker's dead letters."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from support.waiting import until
+
+
+def queue_of(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
+    with cluster.producer() as producer:
+        for number in range(count):
+            producer.send(topic.name, str(number), headers=[("tenant", b"acme")])
+    return getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=60)
+
+
+def test_a_future_of_a_coroutine_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def work(_: sl.Job) -> None: ...
+
+    with ThreadPoolExecutor() as pool, pytest.raises(TypeError, match="threads cannot await"):
+        queue_of(cluster, topic, 1).run(lambda job: pool.submit(work, job))
+
+
+def test_the_future_of_an_async_handler_is_awaited(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def main() -> Any:
+        async def work(_: sl.Job) -> Any:
+            return pool.submit(int, "no number")
+
+        queue = queue_of(cluster, topic, 1, "async_")
+        return await queue.run(work, retries=0, progress=lambda *_: queue.stop())
+
+    with ThreadPoolExecutor() as pool:
+        assert asyncio.run(main()) == (0, 1)
+
+
+@pytest.mark.parametrize("way", ["timer", "partial", "thread", "to_thread"])
+def test_a_loop_that_passes_its_job_on_is_refused(cluster: sl.Cluster, topic: sl.Topic, way: str) -> None:
+    ended = threading.Lock()
+
+    def work(_: sl.Job) -> None:
+        with ended:
+            pass
+
+    async def main() -> None:
+        tasks = []
+        with ThreadPoolExecutor() as pool, ended:
+            async with queue_of(cluster, topic, 2, "async_") as queue:
+                async for job in queue:
+                    assert job.offset == 0
+                    if way == "timer":
+                        threading.Timer(0, work, args=(job,)).start()
+                    elif way == "partial":
+                        pool.submit(partial(work, job))
+                    elif way == "thread":
+                        threading.Thread(target=partial(work, job)).start()
+                    else:
+                        tasks.append(asyncio.create_task(asyncio.to_thread(work, job)))
+
+    with pytest.raises(TypeError, match="before it is done"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("reset", ["earliest", "none"])
+def test_a_position_is_not_used_in_a_topic_that_was_created_again(
+    cluster: sl.Cluster, topic: sl.Topic, reset: str
+) -> None:
+    def fill(values: str) -> None:
+        with cluster.producer() as producer:
+            for value in values:
+                producer.send(topic.name, value)
+
+    def read(count: int) -> str:
+        values: list[bytes] = []
+        until(
+            "they arrive", lambda: values.extend(it.value for it in consumer.poll(timeout=0.1)) or len(values) >= count
+        )
+        return b"".join(values).decode()
+
+    fill("abc")
+    name = sl.TopicPartition(topic.name, 0)
+    with cluster.consumer(auto_offset_reset=reset, allow_auto_create_topics=False) as consumer:
+        consumer.assign([name])
+        consumer.seek(name, 0)
+        assert read(3) == "abc"
+        consumer.pause([name])
+        cluster.admin().delete_topics([topic.name])
+        cluster.create_topic(topic.name)
+        fill("vwxyz")
+        consumer.resume([name])
+        if reset == "none":
+            with pytest.raises(sl.KafkaError, match=topic.name):
+                read(1)
+            consumer.seek(name, 0)
+        assert read(5) == "vwxyz"
+
+
+def test_deleted_jobs_are_not_waiting(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with queue_of(cluster, topic, 5) as queue:
+        queue.next().accept()
+    cluster.admin().delete_records({sl.TopicPartition(topic.name, 0): 3})
+    assert cluster.group(topic.name).jobs()[topic.name, 0].lag == 2
+
+
+def test_a_letter_of_the_broker_goes_back_with_its_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    letters = cluster.create_topic(f"dlq.{topic.name}", config={"errors.deadletterqueue.group.enable": "true"})
+    configs = {"errors.deadletterqueue.topic.name": letters.name, "errors.deadletterqueue.copy.record.enable": "true"}
+    cluster.admin().alter_configs(group=topic.name, set=configs)
+    with queue_of(cluster, topic, 1) as queue:
+        queue.next().reject()
+    until("the letter is written", lambda: letters.record_count)
+    assert cluster.group(topic.name).redrive(letters.name).sent == 1
+    first, again = topic.to_pyarrow(columns=["key", "value", "headers"]).to_pylist()
+    assert again == first
