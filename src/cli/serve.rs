@@ -1,6 +1,6 @@
 //! `strandline serve`: runs one broker until SIGTERM or Ctrl-C.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,6 +27,9 @@ pub(super) struct Serve {
     /// A broker config, which overrides the file (may be repeated)
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<Secret>,
+    /// Read KAFKA_* variables and CLUSTER_ID as the image apache/kafka does; they override the file
+    #[arg(long, conflicts_with = "listen")]
+    from_env: bool,
     /// Folder of the records (log.dirs) [default: strandline-data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -66,14 +69,19 @@ impl Serve {
             Some(file) => BrokerSettings::from_properties(file)?,
             None => BrokerSettings::new(),
         };
-        if self.file.is_none() {
+        if self.file.is_none() && !self.from_env {
             // For a developer's broker: the first record of a new group takes 0.2 s instead of 3.
             settings.set("group.initial.rebalance.delay.ms", "0");
+        }
+        if self.from_env {
+            let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
+            settings = settings.with_variables(std::env::vars_os().filter_map(as_text))?;
         }
         for pair in &self.overrides {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
             settings.set(key, value);
         }
+        let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
             (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
             (None, false) => settings.set("log.dirs", "strandline-data"),

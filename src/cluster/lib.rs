@@ -7,6 +7,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `settings`, `running` | the settings of a broker; a bound broker, and a running one |
+//! | `environment`, `providers` | settings from variables, and values from variables and files |
 //! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
 //! | `fork`, `snapshots` | independent copies of a running cluster, and its snapshots |
 //! | `runner` | running a broker in this process or in a process of its own |
@@ -27,6 +28,7 @@ mod ca;
 mod child;
 mod console;
 mod controlled;
+mod environment;
 mod faults;
 mod fork;
 mod health;
@@ -39,6 +41,7 @@ mod network;
 mod new_cluster;
 mod orders;
 mod properties;
+mod providers;
 mod runner;
 mod running;
 mod schema_registry;

@@ -29,6 +29,14 @@ pub enum SettingsError {
     /// An invalid key or value.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// A value cannot be taken from its config provider.
+    #[error("{key}: {problem}")]
+    Provider {
+        /// The key with that value.
+        key: String,
+        /// Why not.
+        problem: String,
+    },
 }
 
 /// A broker's properties, and its clock, transport and file system.
@@ -89,14 +97,19 @@ impl BrokerSettings {
     /// out; the log lists them when the broker starts. A key that looks like a misspelt Kafka key is an error, which is
     /// reported with the invalid values.
     pub fn from_properties(path: &Path) -> Result<BrokerSettings, SettingsError> {
-        let fail = |source| SettingsError::File { path: path.display().to_string(), source };
         let settings = BrokerSettings::new();
-        let bytes = read_file(settings.file_system.as_ref(), path, MAX_PROPERTIES).map_err(fail)?;
-        let bytes = bytes.ok_or_else(|| fail(io::ErrorKind::NotFound.into()))?;
-        let pairs = properties::read(&bytes)?.into_iter();
-        let (foreign, properties): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| is_foreign(Scope::Broker, key));
+        let pairs = properties::read(&settings.read(path)?)?.into_iter();
+        let is_foreign = |key: &str| is_foreign(Scope::Broker, key) && !key.starts_with("config.providers");
+        let (foreign, properties): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| is_foreign(key));
         let foreign = foreign.into_iter().map(|(key, _)| key).collect();
         Ok(BrokerSettings { properties: Properties(properties), foreign, ..settings })
+    }
+
+    /// Reads a file with settings or a password.
+    pub(super) fn read(&self, path: &Path) -> Result<Vec<u8>, SettingsError> {
+        let fail = |source| SettingsError::File { path: path.display().to_string(), source };
+        let bytes = read_file(self.file_system.as_ref(), path, MAX_PROPERTIES).map_err(fail)?;
+        bytes.ok_or_else(|| fail(io::ErrorKind::NotFound.into()))
     }
 
     /// Sets one key, and replaces its previous value. Values are checked when the broker starts.

@@ -1,0 +1,24 @@
+# The plain binary as a broker that takes the variables of the image apache/kafka. From the repository's root:
+#
+#   docker build -f packaging/Dockerfile -t strandline .
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --locked --release --bin strandline
+
+FROM debian:bookworm-slim
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates curl \
+    && rm -rf /var/lib/apt/lists \
+    && useradd --uid 1000 --no-create-home strandline \
+    && install -d -o strandline /var/lib/kafka/data
+COPY --from=build /source/target/release/strandline /usr/local/bin/
+USER 1000
+# KAFKA_LOG_DIRS overrides it.
+ENV KAFKA_LOG_DIR=/var/lib/kafka/data
+VOLUME /var/lib/kafka/data
+EXPOSE 9092 9404
+HEALTHCHECK --interval=5s --timeout=3s CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9404/readyz"]
+ENTRYPOINT ["strandline"]
+CMD ["serve", "--from-env", "--http", "0.0.0.0:9404"]

@@ -1,0 +1,127 @@
+//! Kafka's config providers: values that come from variables and files, such as passwords.
+//!
+//! | in a value | becomes | class |
+//! |---|---|---|
+//! | `${env:NAME}` | the variable | `EnvVarConfigProvider` |
+//! | `${file:PATH:KEY}` | the value of the key in a properties file | `FileConfigProvider` |
+//! | `${directory:PATH:NAME}` | the content of a file in a folder | `DirectoryConfigProvider` |
+//!
+//! As in Kafka, only the names in `config.providers` count, and any other text stays as it is. These three names need no
+//! `config.providers.NAME.class`.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use strandline_config::properties;
+
+use super::settings::{BrokerSettings, SettingsError};
+
+/// The key that names the providers, and the prefix of their own keys.
+pub(super) const PROVIDERS: &str = "config.providers";
+
+#[derive(Debug, Clone, Copy)]
+enum Provider {
+    Env,
+    File,
+    Directory,
+}
+
+impl BrokerSettings {
+    /// Replaces the references to providers in all values. `variable` returns a variable of the environment.
+    ///
+    /// # Errors
+    /// A provider is unknown, or lacks what a value refers to.
+    pub fn resolved(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<BrokerSettings, SettingsError> {
+        let providers = self.providers()?;
+        self.properties.retain(|(key, _)| !key.starts_with(PROVIDERS));
+        for index in 0..self.properties.len() {
+            let (key, value) = &self.properties[index];
+            let replaced = replace(value, |name, reference| {
+                providers.get(name).map(|provider| self.provide(*provider, reference, &variable))
+            });
+            self.properties[index].1 =
+                replaced.map_err(|problem| SettingsError::Provider { key: key.clone(), problem })?;
+        }
+        Ok(self)
+    }
+
+    fn providers(&self) -> Result<HashMap<String, Provider>, SettingsError> {
+        let wrong =
+            |key: &str, problem: &str| SettingsError::Provider { key: key.to_owned(), problem: problem.to_owned() };
+        if let Some((key, _)) =
+            self.properties.iter().find(|(key, _)| key.starts_with(PROVIDERS) && key.contains(".param."))
+        {
+            return Err(wrong(key, "parameters of providers are not supported: remove it"));
+        }
+        let names = self.get(PROVIDERS).unwrap_or_default().split(',').map(str::trim).filter(|name| !name.is_empty());
+        let provider = |name: &str| {
+            let key = format!("{PROVIDERS}.{name}.class");
+            let class = self.get(&key).unwrap_or(name);
+            let provider = match class.strip_prefix("org.apache.kafka.common.config.provider.").unwrap_or(class) {
+                "env" | "EnvVarConfigProvider" => Provider::Env,
+                "file" | "FileConfigProvider" => Provider::File,
+                "directory" | "DirectoryConfigProvider" => Provider::Directory,
+                _ => return Err(wrong(&key, "it must be Kafka's provider for variables, files or directories")),
+            };
+            Ok((name.to_owned(), provider))
+        };
+        names.map(provider).collect()
+    }
+
+    fn provide(
+        &self,
+        provider: Provider,
+        reference: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<String, String> {
+        let parts = || reference.rsplit_once(':').ok_or_else(|| format!("{reference:?} must be PATH:KEY"));
+        let read = |path: &Path| self.read(path).map_err(|error| error.to_string());
+        match provider {
+            Provider::Env => variable(reference).ok_or_else(|| format!("the variable {reference} is not set")),
+            Provider::File => {
+                let (path, key) = parts()?;
+                let pairs = properties::read(&read(Path::new(path))?).map_err(|error| format!("{path}: {error}"))?;
+                let found = pairs.into_iter().rfind(|(known, _)| known == key);
+                found.map(|(_, value)| value).ok_or_else(|| format!("{path} lacks the key {key}"))
+            }
+            Provider::Directory => {
+                let (folder, name) = parts()?;
+                String::from_utf8(read(&Path::new(folder).join(name))?).map_err(|_| format!("{name} is not UTF-8"))
+            }
+        }
+    }
+}
+
+/// Replaces each `${NAME:REFERENCE}` for which `provide` has a result. The results are not searched again.
+fn replace(text: &str, provide: impl Fn(&str, &str) -> Option<Result<String, String>>) -> Result<String, String> {
+    let mut parts = text.split("${");
+    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let provided = part.split_once('}').and_then(|(inside, rest)| {
+            let (name, reference) = inside.split_once(':')?;
+            Some((provide(name, reference)?, rest))
+        });
+        match provided {
+            Some((value, rest)) => replaced.extend([&value?, rest]),
+            None => replaced.extend(["${", part]),
+        }
+    }
+    Ok(replaced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_references_to_providers_are_replaced() {
+        let provide = |name: &str, reference: &str| (name == "env").then(|| Ok(format!("${{env:<{reference}>}}")));
+        for (text, expected) in [
+            ("a${env:X}b${env:Y}", "a${env:<X>}b${env:<Y>}"),
+            ("${vault:X} ${env} ${env:X", "${vault:X} ${env} ${env:X"),
+            ("${${env:X}}", "${${env:<X>}}"),
+        ] {
+            assert_eq!(replace(text, provide).unwrap(), expected);
+        }
+    }
+}

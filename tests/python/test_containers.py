@@ -1,0 +1,101 @@
+"""The command of the image, with the variables of compose files. Hosts and ports are replaced by free local ones."""
+
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+import strandline as sl
+
+PACKAGING = Path(__file__).parents[2] / "packaging"
+BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
+# What compose files for one node of `apache/kafka` usually have, and what Kubernetes adds.
+USUAL = {
+    "KAFKA_NODE_ID": 1,
+    "KAFKA_PROCESS_ROLES": "broker,controller",
+    "KAFKA_LISTENERS": "PLAINTEXT://0.0.0.0:9092,CONTROLLER://0.0.0.0:9093",
+    "KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://localhost:9092",
+    "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@node-1:9093",
+    "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
+    "KAFKA_INTER_BROKER_LISTENER_NAME": "PLAINTEXT",
+    "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+    "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": 1,
+    "KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR": 1,
+    "KAFKA_TRANSACTION_STATE_LOG_MIN_ISR": 1,
+    "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
+    "KAFKA_HEAP_OPTS": "-Xmx256M",
+    "KAFKA_PORT": "tcp://10.0.0.1:9092",
+    "CLUSTER_ID": "4L6g3nShT-eMCtK--X86sw",
+}
+
+
+def command() -> list[str]:
+    """Return the command of the Dockerfile, with its HTTP server at a free local port."""
+    [line] = re.findall(r"^CMD (.*)", (PACKAGING / "Dockerfile").read_text(), re.MULTILINE)
+    return [BINARY, *(part.replace("0.0.0.0:9404", "127.0.0.1:0") for part in json.loads(line))]
+
+
+@contextmanager
+def running(nodes: list[dict[str, Any]], folder: Path) -> Iterator[sl.Client]:
+    """Run a node for each set of variables, and connect to the first."""
+    with ExitStack() as stack:
+        sockets = {
+            (n, port): stack.enter_context(socket.create_server(("127.0.0.1", 0))) for n in "123" for port in "234"
+        }
+        ports = {key: it.getsockname()[1] for key, it in sockets.items()}
+
+    def local(node: int, value: object) -> str:
+        address = r"(?<=[/@])(?:node-(\d)|localhost|0\.0\.0\.0)?:\d?909(\d)"
+        return re.sub(address, lambda found: f"127.0.0.1:{ports[found[1] or str(node), found[2]]}", str(value))
+
+    with ExitStack() as stack:
+        processes = []
+        for node, variables in enumerate(nodes, 1):
+            environment = {name: local(node, value) for name, value in variables.items()}
+            environment["KAFKA_LOG_DIR"] = str(folder / f"data-{node}")
+            log = stack.enter_context((folder / f"log-{node}").open("w"))
+            process = subprocess.Popen(command(), env=os.environ | environment, stdout=subprocess.PIPE, stderr=log)
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        for node, process in enumerate(processes, 1):
+            assert process.stdout
+            assert b"is ready" in process.stdout.readline(), (folder / f"log-{node}").read_text()
+        with sl.connect(f"127.0.0.1:{ports['1', '2']}") as client:
+            yield client
+
+
+def test_the_usual_variables_start_a_node_that_keeps_its_records(tmp_path: Path) -> None:
+    for count in (1, 2):
+        with running([USUAL], tmp_path) as client, client.producer() as producer:
+            assert producer.send("t", "a").result().offset == count - 1
+    assert f"cluster.id={USUAL['CLUSTER_ID']}" in (tmp_path / "data-1" / "meta.properties").read_text()
+    log = (tmp_path / "log-1").read_text()
+    assert ("KAFKA_PORT has no effect" in log, "HEAP" in log) == (True, False)
+
+
+def test_the_compose_file_is_a_replicated_cluster(tmp_path: Path) -> None:
+    services = yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"]
+    with running([service["environment"] for service in services.values()], tmp_path) as client:
+        with client.producer() as producer:
+            producer.send("t", "a").result()
+        assert client.topic("t").replication_factor == 3
+
+
+def test_values_come_from_variables_and_files(tmp_path: Path) -> None:
+    (tmp_path / "values").write_text("first = 1\n")
+    (tmp_path / "last").write_text("3")
+    partitions = f"${{file:{tmp_path}/values:first}}${{env:DIGIT}}${{directory:{tmp_path}:last}}"
+    variables = {**USUAL, "KAFKA_CONFIG_PROVIDERS": "env,file,directory", "KAFKA_NUM_PARTITIONS": partitions}
+    with running([{**variables, "DIGIT": 0}], tmp_path) as client, client.producer() as producer:
+        assert len(producer.partitions_for("t")) == 103
+    environment = os.environ | {name: str(value) for name, value in variables.items()}
+    ended = subprocess.run(command(), env=environment, capture_output=True, text=True, timeout=60, check=False)
+    assert (ended.returncode, "num.partitions: the variable DIGIT is not set" in ended.stderr) == (1, True)
