@@ -135,8 +135,8 @@ impl LocalCluster {
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
         let (fs, now, values, origin) = (self.file_system(), self.now(), self.broker_values()?, self.cluster_id()?);
-        let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: true, as_of: None };
         let files = self.store_for(&copy).await?;
+        let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
         let cluster_id = in_place(|| copy.begin_life(&fs, &lineage, &values, now))?;
         if let Some(files) = &files {
             copy.share_remote_segments(files, &cluster_id, true).await?;

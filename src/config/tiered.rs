@@ -21,7 +21,7 @@ pub fn local_retention(values: &Values) -> (i64, i64) {
 /// The value of `remote.log.restore.from`: the life of a topic that a fork or a restored topic continues.
 ///
 /// ```text
-/// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]
+/// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]][<EARLIER]
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
@@ -37,7 +37,12 @@ pub struct Origin {
     pub is_complete: bool,
     /// The rows of the origin's table before `ends` that the new life lacks.
     pub undone: Undone,
+    /// For a topic with a table: the origin's own origin, because its table may not have inherited anything yet.
+    pub earlier: Option<Box<Origin>>,
 }
+
+/// The largest number of lives that an [`Origin`] names.
+const MAX_LIVES: usize = 8;
 
 /// The records before the ends of an [`Origin`] that its table may have, although they do not count in the new life.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,6 +74,40 @@ fn write_offsets(f: &mut fmt::Formatter<'_>, name: &str, offsets: &BTreeMap<i32,
 impl Origin {
     /// Parses the value; `None` if it has another form.
     pub fn parse(text: &str) -> Option<Origin> {
+        Origin::of_lives(text.split('<').map(Origin::parse_one).collect::<Option<_>>()?)
+    }
+
+    /// Returns the first of these lives, with the next ones as its earlier ones.
+    pub fn of_lives(lives: Vec<Origin>) -> Option<Origin> {
+        lives
+            .into_iter()
+            .take(MAX_LIVES)
+            .rev()
+            .reduce(|earlier, life| Origin { earlier: Some(Box::new(earlier)), ..life })
+    }
+
+    /// Returns this life and the earlier ones, the newest first.
+    pub fn lives(&self) -> impl Iterator<Item = &Origin> {
+        std::iter::successors(Some(self), |life| life.earlier.as_deref())
+    }
+
+    /// Returns the earlier life as the origin of the new one: with only the records that all three have.
+    pub fn skipped(&self) -> Option<Origin> {
+        let mut origin = Origin::clone(self.earlier.as_ref()?);
+        for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
+            *end = self.end_of(partition)?.min(*end);
+        }
+        let Undone { aborted, as_of, unknown } = &mut origin.undone;
+        for (offsets, own) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
+            for (partition, first) in own {
+                offsets.entry(*partition).and_modify(|known| *known = *first.min(known)).or_insert(*first);
+            }
+        }
+        *as_of = as_of.iter().copied().chain(self.undone.as_of).min();
+        Some(origin)
+    }
+
+    fn parse_one(text: &str) -> Option<Origin> {
         let (folder, rest) = text.rsplit_once('@')?;
         let mut parts = rest.split(':');
         let epoch = parts.next()?.parse().ok().filter(|epoch| *epoch >= 0)?;
@@ -78,7 +117,7 @@ impl Origin {
             None => None,
         };
         let (folder, undone) = (folder.to_owned(), Undone::default());
-        let mut origin = Origin { folder, epoch, ends, is_fork: false, is_complete: false, undone };
+        let mut origin = Origin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
         for flag in parts {
             match flag.split_once('=') {
                 None if flag == "fork" => origin.is_fork = true,
@@ -110,7 +149,8 @@ impl fmt::Display for Origin {
         flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))?;
         write_offsets(f, "aborted", &self.undone.aborted)?;
         self.undone.as_of.iter().try_for_each(|time| write!(f, ":as-of={time}"))?;
-        write_offsets(f, "unknown", &self.undone.unknown)
+        write_offsets(f, "unknown", &self.undone.unknown)?;
+        self.earlier.iter().try_for_each(|earlier| write!(f, "<{earlier}"))
     }
 }
 

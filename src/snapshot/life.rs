@@ -86,6 +86,7 @@ pub fn origin_in_store(name: &str, topic: &StoredTopic) -> Origin {
         is_fork: false,
         is_complete: false,
         undone: Undone::default(),
+        earlier: None,
     }
 }
 
@@ -145,7 +146,8 @@ impl Assembled {
         let mut changes = Vec::new();
         for topic in image.topics() {
             let (name, earlier) = (topic.name.as_str(), image.origin_of(&topic.name));
-            let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled");
+            // A table that is disabled may be enabled again.
+            let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some();
             let Some(cluster_id) = lineage.origin.filter(|_| is_table || is_tiered(image, name)) else {
                 changes.extend(earlier.map(|_| (name.to_owned(), None)));
                 continue;
@@ -154,6 +156,8 @@ impl Assembled {
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
+            let before = earlier.iter().flat_map(Origin::lives).filter(|life| is_table && life.folder != folder);
+            let before: Vec<Origin> = before.map(|life| Origin { earlier: None, ..life.clone() }).collect();
             // A snapshot has the record already, with the ends before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == folder);
             let end = |id: TopicPartition| match lacks_records && !shares {
@@ -182,8 +186,10 @@ impl Assembled {
                 is_fork: lineage.is_fork,
                 is_complete: !shares && !lacks_records,
                 folder,
+                earlier: None,
             };
-            changes.push((name.to_owned(), Some(origin.to_string())));
+            let origin = Origin::of_lives([origin].into_iter().chain(before).collect());
+            changes.push((name.to_owned(), origin.map(|origin| origin.to_string())));
         }
         for (topic, value) in changes {
             self.image.set_config(

@@ -269,3 +269,29 @@ def test_compaction_under_an_earlier_policy_is_named(origin: sl.Cluster, tmp_pat
     notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
     assert "topic t may lack records of that time: compaction" in notes
     assert "topic whole" not in notes
+
+
+@pytest.mark.parametrize("has_warehouse", [False, True])
+def test_a_table_inherits_through_lives_whose_tables_are_paused(origin: sl.Cluster, has_warehouse: bool) -> None:
+    with sl.Cluster(clock="manual", iceberg=True) if has_warehouse else origin as first:
+        first.create_topic("t", config=TABLE)
+        sent = send(first, "deleted", "kept")
+        first.admin().delete_records({("t", 0): 1})
+        first.admin().alter_configs(topic="t", set={"iceberg.mode": "disabled"})
+        with first.fork() as second:
+            first.admin().alter_configs(topic="t", set=TABLE)
+            send(first, "of the first")
+            sent += send(second, "of the second")
+            with second.fork() as third, third.fork() as fourth:
+                fourth.admin().alter_configs(topic="t", set=TABLE)
+                sent += send(fourth, "own")
+                assert rows(fourth) == sent
+
+
+def test_a_restored_tiered_topic_forks_without_a_store(origin: sl.Cluster, tmp_path: Path) -> None:
+    origin.create_topic("t", config=TIERED)
+    sent = send(origin, "a", "b")
+    origin.snapshot(tmp_path / "backup")
+    run("restore", tmp_path / "backup", tmp_path / "restored")
+    with sl.Cluster(tmp_path / "restored") as restored, restored.fork() as fork:
+        assert records(fork) == sent

@@ -3,14 +3,15 @@
 //!
 //! ```text
 //! 1. the fork lists its remote segments in the origin's store, which then keeps them
-//! 2. these segments, the fork's states and the origin's tables get a second name in the new store
+//! 2. these segments, the fork's states and the tables of earlier lives get a second name in the new store
 //! 3. the fork is deleted from the origin's store
 //! ```
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::Path;
 
+use strandline_config::tiered::Origin;
 use strandline_log::fs::{FileSystem, share_or_copy};
 use strandline_metadata::Image;
 use strandline_snapshot::CopyError;
@@ -59,8 +60,18 @@ impl Warehouses<'_> {
         for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
-        let tables = Path::new(TABLES).join(tables_folder(self.origin));
-        let ids: Vec<String> = image.topics().map(|topic| topic.id.to_string()).collect();
+        let origins: Vec<Origin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
+        let lives = origins.iter().flat_map(Origin::lives).filter_map(|life| PartitionName::in_folder(&life.folder, 0));
+        let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
+            lives.map(|life| (life.cluster_id, life.topic_id.to_string())).unzip();
+        clusters.insert(self.origin.to_owned());
+        ids.extend(image.topics().map(|topic| topic.id.to_string()));
+        clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
+    }
+
+    /// Shares the tables that a cluster has of the topics with these ids.
+    fn share_tables(&self, cluster: &str, ids: &BTreeSet<String>) -> io::Result<()> {
+        let tables = Path::new(TABLES).join(tables_folder(cluster));
         for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
             // The origin goes on committing. The files that a version names are older than it, so they are shared later.
             let (table, is_version) = (tables.join(&table.name), |name: &str| name.ends_with(".metadata.json"));

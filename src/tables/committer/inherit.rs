@@ -56,17 +56,9 @@ impl TopicTables {
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<()> {
-        let Some(from) = PartitionName::in_folder(&origin.folder, 0) else { return Ok(()) };
-        let folder = |suffix: &str| {
-            Folder::of(store, &from.cluster_id, &format!("{}{suffix}", folder_name(&from.topic, from.topic_id)))
-        };
-        let Some(earlier) = Table::open_if_exists(folder("")).await? else {
-            let (table, origin) = (self.table.folder().url(), &origin.folder);
-            tracing::info!(
-                table,
-                origin,
-                "the store has no table of the origin: this one begins with the topic's records"
-            );
+        let Some((origin, from, earlier)) = newest_table(store, origin).await? else {
+            let table = self.table.folder().url();
+            tracing::info!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
         let (modes, mode, undone) = (Modes::of(&earlier.metadata), self.full_mode(mode), &origin.undone);
@@ -89,7 +81,7 @@ impl TopicTables {
                     .ends
                     .iter_mut()
                     .for_each(|(index, end)| *end = known.get(index).map_or(0, |known| *known.min(end)));
-            } else if let Some(earlier) = Table::open_if_exists(folder(BAD_FOLDER)).await? {
+            } else if let Some(earlier) = Table::open_if_exists(folder_of(store, &from, BAD_FOLDER)).await? {
                 let table = own.insert(Table::open(own_folder.clone(), |location| new_bad_table(location, now)).await?);
                 if !table.metadata.offsets().is_empty() {
                     return Err(TableError::Conflict);
@@ -100,6 +92,22 @@ impl TopicTables {
         modes.before(&limits.ends).store(&mut self.table.metadata);
         self.table.copy_rows(&earlier, &limits, shutdown, now).await
     }
+}
+
+fn folder_of(store: &Store, life: &PartitionName, suffix: &str) -> Folder {
+    Folder::of(store, &life.cluster_id, &format!("{}{suffix}", folder_name(&life.topic, life.topic_id)))
+}
+
+/// Returns the newest life before this one whose table has read or inherited anything, and that table.
+async fn newest_table(store: &Store, origin: Origin) -> Result<Option<(Origin, PartitionName, Table)>> {
+    for origin in std::iter::successors(Some(origin), Origin::skipped) {
+        let Some(life) = PartitionName::in_folder(&origin.folder, 0) else { break };
+        let table = Table::open_if_exists(folder_of(store, &life, "")).await?;
+        if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {
+            return Ok(Some((origin, life, table)));
+        }
+    }
+    Ok(None)
 }
 
 impl Table {

@@ -23,6 +23,7 @@ fn origin(of: &PartitionName, end: Offset, is_fork: bool) -> Origin {
         ends: Some(vec![end]),
         is_fork,
         is_complete: false,
+        earlier: None,
         undone: Default::default(),
     }
 }
