@@ -68,6 +68,7 @@ from strandline.errors import KafkaError
 from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.queue import AsyncQueue, Queue
+from strandline.requests import Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream
 from strandline.types import TopicPartition
@@ -122,7 +123,9 @@ __all__ = [
     "Producer",
     "Queue",
     "RecordMetadata",
+    "Request",
     "RequestFault",
+    "Requests",
     "Scan",
     "Stream",
     "Topic",

@@ -26,6 +26,7 @@ from strandline.group import Group
 from strandline.metrics import Metrics
 from strandline.pipeline import Pipeline
 from strandline.queue import AsyncQueue, Queue
+from strandline.requests import Requests
 from strandline.scan import Committed, Preview, Progress, Scan
 from strandline.stream import Stream
 from strandline.types import (
@@ -843,6 +844,7 @@ class Cluster(_Connected):
         InvalidRequestError
             If no broker has this id.
         """
+    def end_session(self, group_id: str, member_id: str) -> None: ...
     def heal(self) -> None:
         """End all faults: heal the network and the disks, stop refusing requests, and resume or start every broker.
 
@@ -1049,6 +1051,54 @@ class Broker:
         ...     print(offset, fault.remaining)
         0 0
         """
+    def hold_requests(
+        self,
+        api: str,
+        times: int | None = None,
+        topic: str | None = None,
+        client_id: str | None = None,
+        *,
+        partition: int | None = None,
+        min_offset: int | None = None,
+        skip: int = 0,
+    ) -> RequestFault: ...
+    def delay_requests(
+        self,
+        api: str,
+        seconds: float,
+        times: int | None = None,
+        topic: str | None = None,
+        client_id: str | None = None,
+        *,
+        partition: int | None = None,
+        min_offset: int | None = None,
+        skip: int = 0,
+    ) -> RequestFault: ...
+    def hold_responses(
+        self,
+        api: str,
+        times: int | None = None,
+        topic: str | None = None,
+        client_id: str | None = None,
+        *,
+        partition: int | None = None,
+        min_offset: int | None = None,
+        skip: int = 0,
+    ) -> RequestFault: ...
+    def lose_responses(
+        self,
+        api: str,
+        times: int | None = None,
+        topic: str | None = None,
+        client_id: str | None = None,
+        *,
+        partition: int | None = None,
+        min_offset: int | None = None,
+        skip: int = 0,
+    ) -> RequestFault: ...
+    def record_requests(self, enabled: bool = True) -> None: ...
+    def requests(self, start: int = 0) -> Requests: ...
+    def advertise_versions(self, release: str | None) -> None: ...
     def wait_down(self, timeout: float = 30.0) -> None:
         """Wait until the broker no longer runs, because it was stopped or killed, or has died.
 

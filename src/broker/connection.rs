@@ -70,6 +70,10 @@ pub struct Connection {
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
     pub(super) turn: tokio::sync::Mutex<RefusedBatches>,
+    /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
+    pub(super) was_held: AtomicBool,
+    /// Locked by the request that is held or delayed, so that no later one overtakes it.
+    pub(super) held: tokio::sync::Mutex<()>,
 }
 
 impl Connection {

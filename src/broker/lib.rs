@@ -23,8 +23,8 @@
 //! `handlers/` has one file per API, and the signature of a handler names its part. `start` creates the parts and stops
 //! them. `cut` notes their state for a copy of the cluster. `publisher` applies metadata changes to this broker.
 //! `remote_store` opens the object store, and replaces its keys. `telemetry/` collects the metrics of clients, `metrics/`
-//! returns the state of all this as numbers, `disk` decides what happens if the disk fails, and `request_faults` injects
-//! errors for tests.
+//! returns the state of all this as numbers, `disk` decides what happens if the disk fails, and `request_faults`,
+//! `request_log`, `releases` and `end_session` are for tests of clients.
 
 mod access;
 mod active_controller;
@@ -33,6 +33,7 @@ mod connection;
 pub mod coordinators;
 mod cut;
 mod disk;
+mod end_session;
 mod fetching;
 #[doc(hidden)]
 pub mod handlers;
@@ -44,8 +45,10 @@ mod partitions;
 mod peers;
 mod publisher;
 mod refused_batches;
+mod releases;
 mod remote_store;
 mod request_faults;
+mod request_log;
 pub mod schemas;
 mod shares;
 mod start;
@@ -90,7 +93,9 @@ pub use coordinators::settling::{AsOf, GroupPositions, SettleError, Settled, Uns
 pub use cut::{BrokerCut, CopiedPartition, is_copied};
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
-pub use request_faults::{RequestFault, RequestFaults};
+pub use releases::{AdvertisedRelease, Release};
+pub use request_faults::{FaultEffect, Interruption, RequestFault, RequestFaults, Selection};
+pub use request_log::{LoggedRequest, RequestLog, RequestPart};
 pub use start::{BrokerOptions, OpenError, has_started_before};
 pub use strandline_config::listener::Role as Listener;
 pub use tables::{BrokerHandle, TableProvider, TableService};
@@ -122,6 +127,8 @@ pub struct Broker {
     lags: tokio::sync::Mutex<Arc<Lags>>,
     disk_failures: DiskFailures,
     request_faults: RequestFaults,
+    request_log: RequestLog,
+    release: AdvertisedRelease,
     telemetry: Arc<Telemetry>,
     connections: AtomicU64,
 }
@@ -177,6 +184,8 @@ impl Broker {
             waited: AtomicU64::new(0),
             _counted: counted,
             turn: tokio::sync::Mutex::default(),
+            was_held: AtomicBool::new(false),
+            held: tokio::sync::Mutex::default(),
         })
     }
 
@@ -249,6 +258,16 @@ impl Broker {
     /// Returns the injected errors, for tests.
     pub fn request_faults(&self) -> &RequestFaults {
         &self.request_faults
+    }
+
+    /// Returns the list of the requests of clients, for tests.
+    pub fn request_log(&self) -> &RequestLog {
+        &self.request_log
+    }
+
+    /// Returns the release of Apache Kafka whose API versions clients get, for tests.
+    pub fn advertised_release(&self) -> &AdvertisedRelease {
+        &self.release
     }
 
     /// Returns the partition `index` of `topic`, of which this broker has a replica, and opens it if needed.

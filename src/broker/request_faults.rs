@@ -1,16 +1,75 @@
-//! Injected request errors, for tests: requests of an API get an error a given number of times. A fault can be limited
-//! to one client or to one topic.
+//! Injected request faults, for tests: a given number of requests of an API are refused, held, delayed, or lose their
+//! response. A fault can be limited to one client or to one topic.
 //!
 //! Each broker has one table of faults, which it checks before it handles a client's request. While the table is empty,
-//! the check is one relaxed load. `handlers/refusals.rs` builds the error response of each API. Requests between
-//! brokers are never refused.
+//! the check is one relaxed load. `handlers/refusals.rs` builds the error response of each API, and
+//! `handlers/interception.rs` applies the other faults. Requests between brokers are never affected.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::watch;
+
+use crate::request_log::RequestPart;
+
+/// What a fault does to a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FaultEffect {
+    /// Refuses it with this error code.
+    Refuse(i16),
+    /// Interrupts it, if it is selected.
+    Interrupt(Interruption, Selection),
+}
+
+/// A fault that leaves the content of the request and its response unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Interruption {
+    /// The request is executed when the fault ends, or never if its connection closes first.
+    HoldRequest,
+    /// The request is executed after this time, or when the fault ends.
+    DelayRequest(Duration),
+    /// The request is executed, and its response is sent when the fault ends.
+    HoldResponse,
+    /// The request is executed, and its connection is closed without a response.
+    LoseResponse,
+}
+
+impl Interruption {
+    /// Returns its name in the list of requests.
+    pub fn name(self) -> &'static str {
+        match self {
+            Interruption::HoldRequest => "held",
+            Interruption::DelayRequest(_) => "delayed",
+            Interruption::HoldResponse => "response held",
+            Interruption::LoseResponse => "response lost",
+        }
+    }
+}
+
+/// Selects among the requests of a fault's API, client and topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    /// Only requests that name this partition.
+    pub partition: Option<i32>,
+    /// Only requests that name this offset or a later one.
+    pub min_offset: Option<i64>,
+    /// How many of these requests pass before the first one is interrupted.
+    pub skip: u64,
+}
+
+impl Selection {
+    fn matches(&self, topic: Option<&str>, parts: &[RequestPart]) -> bool {
+        let is_selected = |part: &RequestPart| {
+            topic.is_none_or(|topic| part.topic.as_deref() == Some(topic))
+                && self.partition.is_none_or(|partition| part.partition == Some(partition))
+                && self.min_offset.is_none_or(|least| part.offset.is_some_and(|offset| offset >= least))
+        };
+        is_selected(&RequestPart::default()) || parts.iter().any(is_selected)
+    }
+}
 
 /// One injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,13 +78,14 @@ pub struct RequestFault {
     pub id: u64,
     /// The API key.
     pub api: i16,
-    /// The error code.
-    pub code: i16,
-    /// How many more requests are refused; `None` for all.
+    /// What it does.
+    pub effect: FaultEffect,
+    /// How many more requests are affected; `None` for all.
     pub left: Option<u64>,
-    /// If set, only the part of a request about this topic is refused; `None` for whole requests.
+    /// If set, only the part of a request about this topic is refused, and only requests that name it are
+    /// interrupted.
     pub topic: Option<String>,
-    /// If set, only requests with this `client.id` are refused; `None` for any client.
+    /// If set, only requests with this `client.id` are affected; `None` for any client.
     pub client_id: Option<String>,
 }
 
@@ -34,6 +94,14 @@ impl RequestFault {
         let is_its = self.client_id.as_deref().is_none_or(|wanted| wanted == client_id);
         self.api == api as i16 && self.left != Some(0) && is_its
     }
+
+    /// Returns the error of a fault that refuses requests.
+    fn code(&self) -> Option<ErrorCode> {
+        match self.effect {
+            FaultEffect::Refuse(code) => Some(ErrorCode::from_code(code)),
+            FaultEffect::Interrupt(..) => None,
+        }
+    }
 }
 
 /// The injected faults of one broker.
@@ -41,6 +109,8 @@ impl RequestFault {
 pub struct RequestFaults {
     any: AtomicBool,
     faults: Mutex<Vec<RequestFault>>,
+    /// The fault of each request that is counted, and is not yet held, delayed or without its response.
+    in_progress: Mutex<Vec<u64>>,
     news: watch::Sender<()>,
 }
 
@@ -61,17 +131,63 @@ impl RequestFaults {
         self.faults.lock().iter().find(|fault| fault.id == id).map(|fault| fault.left)
     }
 
-    /// Waits until a fault is used up; `false` if it is removed first.
+    /// Waits until a fault is used up and has taken effect; `false` if it is removed first.
     pub async fn until_used(&self, id: u64) -> bool {
         let mut news = self.news.subscribe();
         loop {
             match self.left(id) {
-                Some(Some(0)) => return true,
+                Some(Some(0)) if !self.in_progress.lock().contains(&id) => return true,
                 None => return false,
                 // This cannot fail, because `self` owns the sender.
                 Some(_) => drop(news.changed().await),
             }
         }
+    }
+
+    /// Waits until a fault is removed.
+    pub(super) async fn until_ended(&self, id: u64) {
+        let mut news = self.news.subscribe();
+        while self.left(id).is_some() {
+            // This cannot fail, because `self` owns the sender.
+            drop(news.changed().await);
+        }
+    }
+
+    /// Returns the fault that interrupts a request with these parts, and counts the request. Call
+    /// [`RequestFaults::applied`] when the fault has taken effect.
+    pub(super) fn interrupt(&self, api: ApiKey, client_id: &str, parts: &[RequestPart]) -> Option<(u64, Interruption)> {
+        if !self.is_any() {
+            return None;
+        }
+        let mut taken = None;
+        self.change(|faults| {
+            for fault in faults.iter_mut().filter(|fault| fault.is_due(api, client_id)) {
+                let FaultEffect::Interrupt(interruption, selection) = &mut fault.effect else { continue };
+                if !selection.matches(fault.topic.as_deref(), parts) {
+                    continue;
+                }
+                if selection.skip > 0 {
+                    selection.skip -= 1;
+                } else if taken.is_none() {
+                    fault.left = fault.left.map(|left| left - 1);
+                    taken = Some((fault.id, *interruption));
+                }
+            }
+            if let Some((id, _)) = taken {
+                self.in_progress.lock().push(id);
+            }
+        });
+        taken
+    }
+
+    /// Records that a fault has taken effect on a request, or that the request was dropped.
+    pub(super) fn applied(&self, id: u64) {
+        self.change(|_| {
+            let mut in_progress = self.in_progress.lock();
+            if let Some(at) = in_progress.iter().position(|fault| *fault == id) {
+                in_progress.swap_remove(at);
+            }
+        });
     }
 
     /// Returns the error for a request of `api` if the whole request must be refused. This counts the request as
@@ -82,10 +198,10 @@ impl RequestFaults {
         }
         let mut taken = None;
         self.change(|faults| {
-            let due = faults.iter_mut().find(|fault| fault.topic.is_none() && fault.is_due(api, client_id));
-            if let Some(fault) = due {
+            let mut due = faults.iter_mut().filter(|fault| fault.topic.is_none() && fault.is_due(api, client_id));
+            if let Some((code, fault)) = due.find_map(|fault| Some((fault.code()?, fault))) {
                 fault.left = fault.left.map(|left| left - 1);
-                taken = Some((fault.id, ErrorCode::from_code(fault.code)));
+                taken = Some((fault.id, code));
             }
         });
         taken
@@ -96,7 +212,7 @@ impl RequestFaults {
     pub(super) fn topics(&self, api: ApiKey, client_id: &str) -> Vec<(u64, String, ErrorCode)> {
         let faults = self.faults.lock();
         let due = faults.iter().filter(|fault| fault.is_due(api, client_id));
-        due.filter_map(|fault| Some((fault.id, fault.topic.clone()?, ErrorCode::from_code(fault.code)))).collect()
+        due.filter_map(|fault| Some((fault.id, fault.topic.clone()?, fault.code()?))).collect()
     }
 
     /// Counts one request as refused by this fault; `false` if the fault was used up or removed meanwhile.
@@ -142,7 +258,36 @@ mod tests {
     use super::*;
 
     fn fault(id: u64, code: ErrorCode, left: Option<u64>) -> RequestFault {
-        RequestFault { id, api: ApiKey::Produce as i16, code: code.code(), left, topic: None, client_id: None }
+        let effect = FaultEffect::Refuse(code.code());
+        RequestFault { id, api: ApiKey::Produce as i16, effect, left, topic: None, client_id: None }
+    }
+
+    fn interruption(id: u64, interruption: Interruption, selection: Selection) -> RequestFault {
+        RequestFault { effect: FaultEffect::Interrupt(interruption, selection), ..fault(id, ErrorCode::NONE, Some(1)) }
+    }
+
+    #[test]
+    fn an_interruption_takes_the_selected_request_and_refuses_none() {
+        let faults = RequestFaults::default();
+        let selection = Selection { partition: Some(1), min_offset: Some(5), skip: 1 };
+        faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, Interruption::HoldRequest, selection) });
+        assert_eq!((faults.take(ApiKey::Produce, ""), faults.topics(ApiKey::Produce, "")), (None, Vec::new()));
+        let taken = |topic: &str, partition, offset| {
+            let (topic, partition, offset) = (Some(topic.to_owned()), Some(partition), Some(offset));
+            faults.interrupt(ApiKey::Produce, "", &[RequestPart { topic, partition, offset, ..Default::default() }])
+        };
+        assert_eq!([taken("u", 1, 5), taken("t", 0, 5), taken("t", 1, 4), taken("t", 1, 5)], [None; 4]);
+        assert_eq!([taken("t", 1, 6), taken("t", 1, 7)], [Some((1, Interruption::HoldRequest)), None]);
+    }
+
+    #[tokio::test]
+    async fn a_lost_response_counts_when_its_request_is_executed() {
+        let faults = RequestFaults::default();
+        faults.add(interruption(1, Interruption::LoseResponse, Selection::default()));
+        assert!(faults.interrupt(ApiKey::Produce, "", &[]).is_some());
+        assert!(faults.until_used(1).now_or_never().is_none());
+        faults.applied(1);
+        assert!(faults.until_used(1).await);
     }
 
     #[test]

@@ -38,7 +38,9 @@ use super::partitions::{Partitions, background, replication};
 use super::peers::other_brokers::OtherBrokers;
 use super::peers::to_controller::{ControllerConnection, ToController};
 use super::publisher::Publisher;
+use super::releases::AdvertisedRelease;
 use super::request_faults::RequestFaults;
+use super::request_log::RequestLog;
 use super::schemas::SchemaRegistry;
 use super::shares::SharePartitions;
 use super::tables::{BrokerHandle, TableProvider};
@@ -258,6 +260,8 @@ impl Broker {
                 lags: tokio::sync::Mutex::default(),
                 disk_failures,
                 request_faults: RequestFaults::default(),
+                request_log: RequestLog::default(),
+                release: AdvertisedRelease::default(),
                 telemetry,
                 connections: AtomicU64::new(0),
             }

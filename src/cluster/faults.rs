@@ -1,4 +1,4 @@
-//! Fault injection for tests: cut links, broken disks, and refused requests.
+//! Fault injection for tests: cut links, broken disks, refused and interrupted requests, and ended sessions.
 //!
 //! Each fault is an [`Order`] to the brokers that it concerns. The cluster stores faults that outlive a restart of the
 //! broker (links, broken disks), and sends them to each broker that starts.
@@ -6,7 +6,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use strandline_broker::{RequestFault, can_be_refused, can_be_refused_for_a_topic};
+use strandline_broker::{
+    FaultEffect, Interruption, LoggedRequest, Release, RequestFault, Selection, can_be_refused,
+    can_be_refused_for_a_topic,
+};
 use strandline_common::ids::NodeId;
 use strandline_log::fs::faulty::DiskFault;
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -28,6 +31,23 @@ pub struct RefusedRequests {
     pub topic: Option<String>,
     /// Refuse only requests of this client (`client.id`).
     pub client_id: Option<String>,
+}
+
+/// Requests that a broker holds or delays, or whose responses it holds or loses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InterruptedRequests {
+    /// The API.
+    pub api: ApiKey,
+    /// What happens to them.
+    pub interruption: Interruption,
+    /// The number of requests; `None` for all.
+    pub times: Option<u64>,
+    /// Only requests that name this topic.
+    pub topic: Option<String>,
+    /// Only requests of this client (`client.id`).
+    pub client_id: Option<String>,
+    /// Which of these requests.
+    pub selection: Selection,
 }
 
 impl LocalCluster {
@@ -81,11 +101,72 @@ impl LocalCluster {
             return Err(LocalError::CannotRefuseTopic { api });
         }
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
-        let order = RequestFault { id: fault, api: api as i16, code: code.code(), left: times, topic, client_id };
+        let effect = FaultEffect::Refuse(code.code());
+        let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
         self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
     }
 
-    /// Ends a fault of [`LocalCluster::refuse`].
+    /// Lets a running broker interrupt requests. Returns the id of the fault, which ends with the broker.
+    ///
+    /// # Errors
+    /// [`LocalError::State`], [`LocalError::Unknown`].
+    pub async fn interrupt(&self, id: NodeId, requests: InterruptedRequests) -> Result<u64, LocalError> {
+        let InterruptedRequests { api, interruption, times, topic, client_id, selection } = requests;
+        let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
+        let effect = FaultEffect::Interrupt(interruption, selection);
+        let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
+        self.ask_of(id, Order::Refuse(order)).await.map(|_| fault)
+    }
+
+    /// Lets a running broker begin an empty list of requests, or stop adding to its list.
+    ///
+    /// # Errors
+    /// [`LocalError::State`], [`LocalError::Unknown`].
+    pub async fn record_requests(&self, id: NodeId, is_on: bool) -> Result<(), LocalError> {
+        self.ask_of(id, Order::RecordRequests(is_on)).await.map(drop)
+    }
+
+    /// Returns the requests that a broker has recorded, from the number `start` on; `None` if it never recorded any.
+    ///
+    /// # Errors
+    /// [`LocalError::State`], [`LocalError::Unknown`].
+    pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<LoggedRequest>>, LocalError> {
+        match self.ask_of(id, Order::Requests(start)).await? {
+            Answer::Requests(requests) => Ok(requests),
+            _ => Ok(None),
+        }
+    }
+
+    /// Lets a running broker advertise the API versions of a release of Apache Kafka, or its own.
+    ///
+    /// # Errors
+    /// [`LocalError::State`], [`LocalError::Unknown`].
+    pub async fn advertise(&self, id: NodeId, release: Option<Release>) -> Result<(), LocalError> {
+        self.ask_of(id, Order::Advertise(release)).await.map(drop)
+    }
+
+    /// Lets all brokers advertise their own API versions.
+    pub async fn advertise_own_versions(&self) {
+        let sending = self.members.iter().map(|member| member.runner.send(Order::Advertise(None)));
+        futures_util::future::join_all(sending).await;
+    }
+
+    /// Removes a member from its group, as the timeout of its session would.
+    ///
+    /// # Errors
+    /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
+    pub async fn end_session(&self, group_id: &str, member_id: &str) -> Result<(), ErrorCode> {
+        let order = Order::EndSession(group_id.to_owned(), member_id.to_owned());
+        let asking = self.responsive().into_iter().map(|member| self.ask_of(member.id, order.clone()));
+        let answers = futures_util::future::join_all(asking).await;
+        let mut codes = answers.into_iter().filter_map(|answer| match answer {
+            Ok(Answer::Code(code)) => Some(ErrorCode::from_code(code)),
+            _ => None,
+        });
+        codes.find(|code| *code != ErrorCode::NOT_COORDINATOR).unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
+    }
+
+    /// Ends a fault of [`LocalCluster::refuse`] or [`LocalCluster::interrupt`].
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].

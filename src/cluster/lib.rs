@@ -51,7 +51,7 @@ mod waits;
 pub use access::Access;
 pub use console::LocalControl;
 pub use controlled::{ControlError, serve_for_parent};
-pub use faults::RefusedRequests;
+pub use faults::{InterruptedRequests, RefusedRequests};
 pub use fork::ForkOptions;
 pub use links::Links;
 pub use local::{LocalCluster, LocalError};

@@ -109,7 +109,7 @@ pub enum LocalError {
         id: NodeId,
     },
     /// Fewer requests arrived than the broker should refuse.
-    #[error("broker {id} has not refused all requests of this fault after {within:?}")]
+    #[error("broker {id} has not refused all requests of this fault, or interrupted them, after {within:?}")]
     NotRefused {
         /// The broker.
         id: NodeId,

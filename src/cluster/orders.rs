@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use strandline_broker::{Broker, BrokerCut, CopiedPartition, RequestFault};
+use strandline_broker::{Broker, BrokerCut, CopiedPartition, LoggedRequest, Release, RequestFault};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::metrics::samples::Sample;
@@ -48,6 +48,14 @@ pub(super) enum Order {
     RefusalsLeft(u64),
     /// Answer when all requests of a fault were refused, or the fault has ended.
     UntilRefused(u64),
+    /// Begin an empty list of requests, or stop adding to it.
+    RecordRequests(bool),
+    /// Return the recorded requests from this number on.
+    Requests(u64),
+    /// Advertise the API versions of a release of Apache Kafka, or the broker's own.
+    Advertise(Option<Release>),
+    /// End the session of a member: the group's id and the member's.
+    EndSession(String, String),
     /// Return at once why the cluster is not healthy according to this broker, if these brokers run.
     Problem(Vec<NodeId>),
     /// Answer when the cluster is healthy according to this broker.
@@ -82,6 +90,10 @@ pub(super) enum Answer {
     NoRefusal,
     /// Whether all requests were refused.
     Refused(bool),
+    /// The recorded requests; `None` if none were ever recorded.
+    Requests(Option<Vec<LoggedRequest>>),
+    /// Kafka's error code.
+    Code(i16),
     /// The leader.
     Leader(NodeId),
     /// The values of all metrics.
@@ -115,6 +127,12 @@ impl Subject {
                 return self.broker.request_faults().left(id).map_or(Answer::NoRefusal, Answer::Left);
             }
             Order::UntilRefused(id) => return Answer::Refused(self.broker.request_faults().until_used(id).await),
+            Order::RecordRequests(is_on) => self.broker.request_log().record(is_on),
+            Order::Requests(start) => return Answer::Requests(self.broker.request_log().since(start)),
+            Order::Advertise(release) => self.broker.advertised_release().set(release),
+            Order::EndSession(group, member) => {
+                return Answer::Code(self.broker.end_session(&group, &member).await.code());
+            }
             Order::Problem(running) => return Answer::Problem(health::of(&self.broker, &running)),
             Order::UntilHealthy(running) => health::until_well(&self.broker, &running).await,
             Order::UntilLed(topic, partition, not_in) => {

@@ -10,6 +10,7 @@ mod features;
 mod fetch_replica;
 mod forwarding;
 mod found_groups;
+mod interception;
 mod own_configs;
 mod parts;
 mod permissions;
@@ -123,9 +124,17 @@ fn any_outcome<M: Message>(outcome: impl Into<Outcome<M>>) -> AnyOutcome {
     }
 }
 
-/// Handles the request in `frame`, here or on the active controller. If a fault was injected for it, it gets that error
-/// instead.
+/// Handles the request in `frame`, with what a test has injected.
 pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+    match interception::intercepted(broker, connection, &frame) {
+        Some(intercepted) => intercepted,
+        None => execute(broker, connection, frame),
+    }
+}
+
+/// Handles the request in `frame`, here or on the active controller. If an error was injected for it, it gets that
+/// instead.
+fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
     match refusals::refused(broker, connection, &frame) {
         Some(refused) => refused,
         None => route(broker, connection, frame),

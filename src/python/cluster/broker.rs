@@ -38,7 +38,7 @@ impl Broker {
         Broker { inner: Home::new("broker", (brokers, id)) }
     }
 
-    fn open(&self) -> PyResult<(&Arc<Brokers>, NodeId)> {
+    pub(super) fn open(&self) -> PyResult<(&Arc<Brokers>, NodeId)> {
         let (brokers, id) = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));

@@ -10,8 +10,9 @@ use crate::runtime::errors;
 
 #[pymethods]
 impl Cluster {
-    /// End all faults: heal the network and the disks, stop refusing requests, and resume or start every broker.
+    /// End all faults: heal the network and the disks, end the faults of requests, and resume or start every broker.
     ///
+    /// Held requests are executed, and brokers advertise their own API versions again.
     /// Replicas catch up afterwards: `wait_healthy` waits for that.
     ///
     /// Examples
@@ -36,6 +37,7 @@ impl Cluster {
                 // This fails if the fault has ended already, for example with its broker.
                 let _ = local.end_refusal(id, fault).await;
             }
+            local.advertise_own_versions().await;
             let mut down = Vec::new();
             for id in ids {
                 local.heal_disk(id).await?;

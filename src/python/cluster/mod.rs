@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod fork;
 pub(crate) mod heal;
+pub(crate) mod interception;
 pub(crate) mod process;
 pub(crate) mod request_fault;
 pub(crate) mod restore;

@@ -1,4 +1,4 @@
-//! Requests that a broker of a cluster refuses: they can be counted, waited for and ended.
+//! Requests that a broker of a cluster refuses or interrupts: they can be counted, waited for and ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use strandline::cluster::RefusedRequests;
+use strandline::broker::{Interruption, Selection};
+use strandline::cluster::{InterruptedRequests, RefusedRequests};
 use strandline::common::ids::NodeId;
 use strandline::protocol::{ApiKey, ErrorCode};
 
@@ -15,7 +16,10 @@ use crate::runtime;
 use crate::runtime::{Home, convert, errors};
 use crate::source::brokers::Brokers;
 
-/// An injected fault: requests that one broker refuses; created by `cluster.brokers[0].fail_requests`.
+/// An injected fault: requests that one broker refuses, holds or delays, or whose responses it holds or loses.
+///
+/// Created by `cluster.brokers[0].fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
+/// `lose_responses`.
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct RequestFault {
     inner: Home<(Arc<Brokers>, NodeId, u64)>,
@@ -48,6 +52,20 @@ fn code(error: &Bound<'_, PyAny>) -> PyResult<ErrorCode> {
     })
 }
 
+fn check_times(times: Option<u64>) -> PyResult<()> {
+    match times {
+        Some(0) => Err(PyValueError::new_err("times is 0: it must be at least 1, or None for all")),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the words for the topic and the client of a fault.
+fn limits(topic: Option<&str>, client_id: Option<&str>) -> String {
+    let of_topic = topic.map(|topic| format!(" of topic '{topic}'")).unwrap_or_default();
+    let by_client = client_id.map(|client| format!(" by client '{client}'")).unwrap_or_default();
+    format!("{of_topic}{by_client}")
+}
+
 impl RequestFault {
     pub(crate) fn new(
         py: Python<'_>,
@@ -58,16 +76,37 @@ impl RequestFault {
         (topic, client_id): (Option<String>, Option<String>),
     ) -> PyResult<RequestFault> {
         let (api, code) = (api(name)?, code(error)?);
-        if times == Some(0) {
-            return Err(PyValueError::new_err("times is 0: it must be at least 1, or None for all"));
-        }
+        check_times(times)?;
         let local = brokers.local().clone();
-        let of_topic = topic.as_ref().map(|topic| format!(" of topic '{topic}'")).unwrap_or_default();
-        let by_client = client_id.as_ref().map(|client| format!(" by client '{client}'")).unwrap_or_default();
+        let limits = limits(topic.as_deref(), client_id.as_deref());
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
-        let shown = format!("broker {id} refuses {api}{of_topic}{by_client} with {}", code.name());
+        let shown = format!("broker {id} refuses {api}{limits} with {}", code.name());
+        Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })
+    }
+
+    pub(crate) fn interrupting(
+        py: Python<'_>,
+        (brokers, id): (&Arc<Brokers>, NodeId),
+        (name, interruption): (&str, Interruption),
+        (times, topic, client_id): (Option<u64>, Option<String>, Option<String>),
+        selection: Selection,
+    ) -> PyResult<RequestFault> {
+        let api = api(name)?;
+        check_times(times)?;
+        let local = brokers.local().clone();
+        let limits = limits(topic.as_deref(), client_id.as_deref());
+        let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
+        let fault = runtime::wait(py, async move { local.interrupt(id, requests).await })?.map_err(errors::local)?;
+        brokers.refusals.lock().push((id, fault));
+        let action = match interruption {
+            Interruption::HoldRequest => "holds",
+            Interruption::DelayRequest(_) => "delays",
+            Interruption::HoldResponse => "holds the responses to",
+            Interruption::LoseResponse => "loses the responses to",
+        };
+        let shown = format!("broker {id} {action} {api}{limits}");
         Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })
     }
 
@@ -82,7 +121,7 @@ impl RequestFault {
 
 #[pymethods]
 impl RequestFault {
-    /// The number of requests that are still to be refused; `None` if there is no limit.
+    /// The number of requests that the fault will still affect; `None` if there is no limit.
     ///
     /// Raises
     /// ------
@@ -95,7 +134,9 @@ impl RequestFault {
         runtime::wait(py, async move { local.refusals_left(id, fault).await })?.map_err(errors::local)
     }
 
-    /// Wait until the broker has refused the requested number of requests.
+    /// Wait until the fault has affected the requested number of requests.
+    ///
+    /// A request whose response is held or lost has been executed by then.
     ///
     /// Parameters
     /// ----------
@@ -116,7 +157,7 @@ impl RequestFault {
         runtime::wait(py, async move { local.wait_refused(id, fault, within).await })?.map_err(errors::local)
     }
 
-    /// Stop refusing requests.
+    /// End the fault: held and delayed requests are executed, and held responses are sent.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
         let (brokers, id, fault) = self.open()?;
         let local = brokers.local().clone();

@@ -17,7 +17,7 @@ use strandline_protocol::refusal::{self, NamedTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_response, decode_request_header};
 
 use super::super::parts::{frame_of, merged, without_size};
-use super::super::{decode_any, encode_reply, handle, route};
+use super::super::{decode_any, encode_reply, execute, route};
 use super::{is_of_a_replica, refuse_decoded};
 use crate::{Broker, Connection, Reply, ReplyFuture};
 
@@ -76,7 +76,7 @@ fn divided(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes, du
     if !broker.request_faults().take_one(due.fault) {
         return None;
     }
-    let rest = rest.map(|rest| handle(broker, connection, rest));
+    let rest = rest.map(|rest| execute(broker, connection, rest));
     Some(Box::pin(async move {
         let rest = match rest {
             Some(rest) => rest.await,

@@ -1,0 +1,52 @@
+//! Ends the session of one member at once, for tests. The member leaves as if it had sent the request itself, so the
+//! group rebalances as after a timeout, and no clock has to move.
+
+use strandline_coordinator::GroupShard;
+use strandline_coordinator::groups::classic::leave::{LeaveRequest, LeavingMember};
+use strandline_coordinator::groups::share::heartbeat::ShareHeartbeat;
+use strandline_coordinator::groups::streams::heartbeat::StreamsHeartbeat;
+use strandline_protocol::ErrorCode;
+
+use crate::Broker;
+use crate::coordinators::Groups;
+
+/// The epoch of the heartbeat with which a member leaves.
+const LEAVES: i32 = -1;
+
+impl Broker {
+    /// Removes a member from its group if this broker is the coordinator, and releases the records that the member has
+    /// locked here. Returns NONE, NOT_COORDINATOR, UNKNOWN_MEMBER_ID, or why the coordinator is not available.
+    pub async fn end_session(&self, group_id: &str, member_id: &str) -> ErrorCode {
+        let removed = remove(&self.coordinators.groups, group_id, member_id).await;
+        self.shares.release(group_id, member_id);
+        removed.err().unwrap_or(ErrorCode::NONE)
+    }
+}
+
+async fn remove(groups: &Groups, id: &str, member_id: &str) -> Result<(), ErrorCode> {
+    let kind = |shard: &GroupShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
+    let (group_id, member_id) = (id.to_owned(), member_id.to_owned());
+    match groups.look(id, kind).await? {
+        (true, _) => {
+            let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVES, ..Default::default() };
+            let left = groups.ask(id, |shard, token, now| {
+                groups.metadata.read(|image| shard.share_heartbeat(token, leave, image, now))
+            });
+            left.await?.0.map(drop).map_err(|refused| refused.code)
+        }
+        (_, true) => {
+            let leave = StreamsHeartbeat { group_id, member_id, epoch: LEAVES, ..Default::default() };
+            let left = groups.ask(id, |shard, token, now| {
+                groups.metadata.read(|image| shard.streams_heartbeat(token, &leave, image, now))
+            });
+            left.await?.0.map(drop).map_err(|refused| refused.code)
+        }
+        // LeaveGroup removes the members of both classic groups and consumer groups.
+        _ => {
+            let members = vec![LeavingMember { member_id, group_instance_id: None, reason: None }];
+            let leave = LeaveRequest { group_id, members };
+            let reply = groups.ask(id, |shard, token, now| shard.leave(token, leave, now)).await?;
+            reply.members.first().map_or(reply.error, |member| member.error).ok()
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! What a test puts between a client and the handlers: the list of requests, interruptions, and older API versions.
+//!
+//! Rules
+//!   unused      four relaxed loads for each request
+//!   order       no request overtakes a held or delayed one of its connection
+//!   a client    that closes its connection drops its held requests, so they are never executed
+//!   brokers     are not affected. They use the listeners of clients too, and are known by their `client.id`
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use bytes::Bytes;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::{
+    AnyMessage, ApiKey, RequestHeader, decode_any_response, decode_request_header, decode_response, encode_response,
+};
+
+use super::parts::without_size;
+use super::{api_versions, decode_any, execute, sent};
+use crate::request_log::Entry;
+use crate::{Broker, Connection, Interruption, Listener, LoggedRequest, Release, Reply, ReplyFuture};
+
+/// Returns the response to a client's request if a test records or changes requests.
+#[inline]
+pub(super) fn intercepted(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ReplyFuture> {
+    let is_used = broker.request_faults().is_any()
+        || broker.request_log().is_on()
+        || broker.advertised_release().get().is_some()
+        || connection.was_held.load(Ordering::Relaxed);
+    if is_used && connection.listener == Listener::Client { intercept(broker, connection, frame) } else { None }
+}
+
+fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ReplyFuture> {
+    let (header, body) = decode_request_header(frame.clone()).ok()?;
+    let (api, version) = (header.api_key, header.api_version);
+    let client_id = header.client_id.as_deref().unwrap_or_default();
+    if is_of_a_broker(client_id) || !api.spec().served.contains(version) {
+        return None;
+    }
+    let named = content(broker, &mut *decode_any(&header, body).ok()?, version);
+    let fault = broker.request_faults().interrupt(api, client_id, &named.parts);
+    let entry = broker.request_log().add(LoggedRequest {
+        time: broker.node.socket_clock.now(),
+        connection: connection.id,
+        client_id: client_id.to_owned(),
+        api: api as i16,
+        fault: fault.map(|(_, interruption)| interruption.name().to_owned()),
+        ..named
+    });
+    if let Some((id, Interruption::HoldRequest | Interruption::DelayRequest(_))) = fault {
+        connection.was_held.store(true, Ordering::Relaxed);
+        broker.request_faults().applied(id);
+    }
+    let (broker, connection) = (broker.clone(), connection.clone());
+    let request = Intercepted { broker, connection, header, entry, fault };
+    Some(Box::pin(request.answer(frame.clone())))
+}
+
+/// Returns whether a `client.id` is one that brokers use: `broker-1`, `broker-1-fetcher-2` or `tables-1`.
+fn is_of_a_broker(client_id: &str) -> bool {
+    let ids = client_id.strip_prefix("broker-").or_else(|| client_id.strip_prefix("tables-"));
+    ids.is_some_and(|ids| ids.split("-fetcher-").all(|id| id.parse::<i32>().is_ok()))
+}
+
+fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> LoggedRequest {
+    let names = |id| broker.controller().read(|image| image.topic_by_id(id).map(|topic| topic.name.clone()));
+    LoggedRequest::of(message, version, &names)
+}
+
+/// A request on its way to the handlers.
+struct Intercepted {
+    broker: Arc<Broker>,
+    connection: Arc<Connection>,
+    header: RequestHeader,
+    entry: Option<Entry>,
+    /// Its fault, until the request is executed.
+    fault: Option<(u64, Interruption)>,
+}
+
+impl Intercepted {
+    async fn answer(mut self, frame: Bytes) -> Reply {
+        let (broker, connection) = (self.broker.clone(), self.connection.clone());
+        let stopping = || Reply::Close("the broker stops while a fault holds a request".to_owned());
+        let turn = match connection.was_held.load(Ordering::Relaxed) {
+            true => Some(connection.held.lock().await),
+            false => None,
+        };
+        if turn.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
+            return stopping();
+        }
+        let mut executing = self.begin(frame);
+        // The first poll takes the request's turn among the appends of its connection.
+        let first = std::future::poll_fn(|context| Poll::Ready(executing.as_mut().poll(context))).await;
+        drop(turn);
+        let reply = match first {
+            Poll::Ready(reply) => reply,
+            Poll::Pending => executing.await,
+        };
+        self.record(&reply);
+        match self.executed() {
+            Some((_, Interruption::LoseResponse)) => {
+                Reply::Close(format!("an injected fault loses the response to {}", self.header.api_key))
+            }
+            Some((id, Interruption::HoldResponse)) => {
+                let ended = broker.node.shutdown.unless_begun(broker.request_faults().until_ended(id)).await;
+                ended.map_or_else(stopping, |()| reply)
+            }
+            _ => reply,
+        }
+    }
+
+    /// Waits until the request may be executed.
+    async fn until_released(&self) {
+        let faults = self.broker.request_faults();
+        match self.fault {
+            Some((id, Interruption::HoldRequest)) => faults.until_ended(id).await,
+            Some((id, Interruption::DelayRequest(delay))) => tokio::select! {
+                () = faults.until_ended(id) => {}
+                () = self.broker.node.socket_clock.sleep(delay) => {}
+            },
+            _ => {}
+        }
+    }
+
+    /// Begins to execute the request, as the advertised release would.
+    fn begin(&self, frame: Bytes) -> ReplyFuture {
+        let RequestHeader { api_key: api, api_version: version, correlation_id, .. } = self.header;
+        let Some(release) = self.broker.advertised_release().get() else {
+            return execute(&self.broker, &self.connection, frame);
+        };
+        let is_known = release.highest(api).is_some_and(|highest| version <= highest);
+        let reply = match (api, is_known) {
+            (ApiKey::ApiVersions, true) => {
+                let executing = execute(&self.broker, &self.connection, frame);
+                return Box::pin(async move { limited(executing.await, version, release) });
+            }
+            (_, true) => return execute(&self.broker, &self.connection, frame),
+            (ApiKey::ApiVersions, false) => {
+                let mut response = api_versions::unsupported(Listener::Client);
+                release.limit(&mut response);
+                sent(encode_response::<ApiVersionsRequest>(&response, 0, correlation_id))
+            }
+            (_, false) => Reply::Close(format!("{api} version {version} is not supported by Kafka {release}")),
+        };
+        Box::pin(std::future::ready(reply))
+    }
+
+    /// Completes the request's entry in the list.
+    fn record(&self, reply: &Reply) {
+        let Some(entry) = self.entry else { return };
+        let (api, version) = (self.header.api_key, self.header.api_version);
+        let response = match reply {
+            Reply::Send(frame) | Reply::Mute(Some(frame), _) | Reply::Last(frame, _) => {
+                decode_any_response(api, without_size(frame.clone()), version).ok()
+            }
+            _ => None,
+        };
+        let response = response.map(|(_, mut response)| content(&self.broker, &mut *response, version));
+        self.broker.request_log().finish(entry, response);
+    }
+
+    /// Returns the fault. If it takes the response, it has taken effect with this call.
+    fn executed(&mut self) -> Option<(u64, Interruption)> {
+        let fault = self.fault.take();
+        if let Some((id, Interruption::HoldResponse | Interruption::LoseResponse)) = fault {
+            self.broker.request_faults().applied(id);
+        }
+        fault
+    }
+}
+
+impl Drop for Intercepted {
+    fn drop(&mut self) {
+        self.executed();
+    }
+}
+
+/// Returns the response to ApiVersions without what a release lacks.
+fn limited(reply: Reply, version: i16, release: Release) -> Reply {
+    let Reply::Send(frame) = reply else { return reply };
+    match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
+        Ok((correlation_id, mut response)) => {
+            release.limit(&mut response);
+            sent(encode_response::<ApiVersionsRequest>(&response, version, correlation_id))
+        }
+        Err(error) => Reply::Close(format!("could not decode the response: {error}")),
+    }
+}

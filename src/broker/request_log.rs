@@ -1,0 +1,254 @@
+//! The requests that clients have sent to a broker, for tests. Nothing is recorded until a test turns it on.
+//!
+//! A request is listed when it arrives, and completed when it is answered. Its topics, partitions and offsets are found
+//! by the names of the fields in the message tables, so every API has them without code of its own.
+
+use std::any::Any;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use strandline_common::ids::{Timestamp, Uuid};
+use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::messages::fetch::FetchResponse;
+use strandline_protocol::messages::produce::ProduceRequest;
+use strandline_protocol::{AnyMessage, Records};
+use strandline_record::batches;
+
+/// How many requests are kept. Older ones are dropped.
+const KEPT: usize = 100_000;
+
+/// What a request and its response contain about one topic or partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestPart {
+    /// The topic.
+    pub topic: Option<String>,
+    /// The partition.
+    pub partition: Option<i32>,
+    /// The offset that is committed, fetched or acknowledged, or that the first produced record got.
+    pub offset: Option<i64>,
+    /// The number of records that are produced, fetched or acknowledged.
+    pub records: Option<i64>,
+    /// The error code of the response, if it has an error.
+    pub error: Option<i16>,
+}
+
+/// A request of a client.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedRequest {
+    /// Its position among the recorded requests, from 0.
+    pub number: u64,
+    /// When it arrived, by the system clock.
+    pub time: Timestamp,
+    /// The id of its connection.
+    pub connection: u64,
+    /// Its `client.id`.
+    pub client_id: String,
+    /// The API key.
+    pub api: i16,
+    /// The version of the API.
+    pub version: i16,
+    /// The first group that it names.
+    pub group_id: Option<String>,
+    /// The first transactional id that it names.
+    pub transactional_id: Option<String>,
+    /// Its topics and partitions.
+    pub parts: Vec<RequestPart>,
+    /// The error code of the whole response, if it has an error.
+    pub error: Option<i16>,
+    /// The name of the fault that interrupted it.
+    pub fault: Option<String>,
+    /// Whether the broker has finished it.
+    pub is_done: bool,
+}
+
+/// Returns the name of the topic with an id.
+type Names<'a> = &'a dyn Fn(Uuid) -> Option<String>;
+
+impl LoggedRequest {
+    /// Returns what a request or a response names.
+    pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: Names<'_>) -> LoggedRequest {
+        let mut found = LoggedRequest { version, ..Default::default() };
+        found.read(message, "", RequestPart::default(), names);
+        let message: &dyn Any = message;
+        let mut records: Vec<Option<&Records>> = Vec::new();
+        if let Some(request) = message.downcast_ref::<ProduceRequest>() {
+            let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+            records.extend(partitions.map(|partition| partition.records.as_ref()));
+        } else if let Some(response) = message.downcast_ref::<FetchResponse>() {
+            let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+            records.extend(partitions.map(|partition| partition.records.as_ref()));
+        }
+        for (part, records) in found.parts.iter_mut().filter(|part| part.partition.is_some()).zip(records) {
+            part.records = Some(records.map_or(0, count));
+        }
+        found
+    }
+
+    /// Adds the parts in a struct, which is an item of the list `list` and belongs to `outer`.
+    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: RequestPart, names: Names<'_>) {
+        let is_topic = list.contains("topic") || list == "responses";
+        let (mut part, mut lists, mut last) = (outer.clone(), Vec::new(), None);
+        fields.each_field(self.version, &mut |field| {
+            let text = match &field.value {
+                Value::Text(text) => Some(text.to_string()),
+                Value::NullableText(text) => text.as_deref().map(str::to_owned),
+                _ => None,
+            };
+            let text = text.filter(|text| !text.is_empty());
+            match (field.name, field.value) {
+                ("name" | "topic" | "topic_name", _) if is_topic && text.is_some() => part.topic = text,
+                ("topic_id", Value::Id(id)) if part.topic.is_none() => part.topic = names(*id),
+                ("partition" | "partition_index" | "index", Value::I32(index)) => part.partition = Some(*index),
+                ("committed_offset" | "fetch_offset" | "base_offset" | "first_offset", Value::I64(offset)) => {
+                    part.offset = Some(*offset).filter(|offset| *offset >= 0);
+                }
+                ("last_offset", Value::I64(offset)) => last = Some(*offset),
+                ("group_id", _) if self.group_id.is_none() => self.group_id = text,
+                ("transactional_id" | "v3_and_below_transactional_id", _) if self.transactional_id.is_none() => {
+                    self.transactional_id = text;
+                }
+                (_, Value::Error(code)) if !code.is_none() => part.error = Some(code.code()),
+                ("forgotten_topics_data" | "aborted_transactions", _) => {}
+                (name, Value::List(items)) => lists.push((name, items)),
+                _ => {}
+            }
+        });
+        if let (Some(first), Some(last)) = (part.offset, last) {
+            part.records = Some(last.saturating_sub(first).saturating_add(1));
+        }
+        if part.topic.is_none() && part.partition.is_none() {
+            self.error = self.error.or(part.error);
+        }
+        let before = self.parts.len();
+        for (name, items) in lists {
+            items.each_item(&mut |item| match item {
+                Value::Struct(inner) => self.read(inner, name, part.clone(), names),
+                Value::I32(index) if name.starts_with("partition") => {
+                    self.parts.push(RequestPart { partition: Some(*index), ..part.clone() });
+                }
+                Value::Text(topic) if name.contains("topic") => {
+                    self.parts.push(RequestPart { topic: Some(topic.to_string()), ..part.clone() });
+                }
+                _ => {}
+            });
+        }
+        if self.parts.len() == before && part != outer && (part.topic.is_some() || part.partition.is_some()) {
+            self.parts.push(part);
+        }
+    }
+
+    /// Adds what the response contains.
+    fn complete(&mut self, response: LoggedRequest) {
+        self.error = response.error;
+        let named = self.parts.len();
+        for part in response.parts {
+            let is_same = |own: &&mut RequestPart| (&own.topic, own.partition) == (&part.topic, part.partition);
+            match self.parts[..named].iter_mut().find(is_same) {
+                Some(own) => {
+                    own.offset = own.offset.or(part.offset);
+                    own.records = own.records.or(part.records);
+                    own.error = own.error.or(part.error);
+                }
+                None => self.parts.push(part),
+            }
+        }
+        // A request may name only a topic, and its response the partitions.
+        let mut added = self.parts.split_off(named);
+        self.parts.retain(|own| own.partition.is_some() || !added.iter().any(|part| part.topic == own.topic));
+        self.parts.append(&mut added);
+    }
+}
+
+/// Returns the number of records in batches, without the markers of transactions.
+fn count(records: &Records) -> i64 {
+    let valid = batches(records).map_while(Result::ok);
+    valid.filter(|batch| !batch.is_control()).map(|batch| i64::from(batch.record_count())).sum()
+}
+
+/// The recorded requests of one broker.
+#[derive(Debug, Default)]
+pub struct RequestLog {
+    is_on: AtomicBool,
+    recording: Mutex<Recording>,
+}
+
+#[derive(Debug, Default)]
+struct Recording {
+    /// How many recordings have begun.
+    count: u64,
+    requests: VecDeque<LoggedRequest>,
+}
+
+impl Recording {
+    /// Returns the position of a request, or of the oldest one if it was dropped.
+    fn position(&self, number: u64) -> usize {
+        self.requests.partition_point(|request| request.number < number)
+    }
+}
+
+/// Identifies a request in the log: its recording and its number.
+pub(crate) type Entry = (u64, u64);
+
+impl RequestLog {
+    /// Begins an empty list, or stops adding to the list.
+    pub fn record(&self, is_on: bool) {
+        let mut recording = self.recording.lock();
+        if is_on {
+            *recording = Recording { count: recording.count + 1, requests: VecDeque::new() };
+        }
+        self.is_on.store(is_on, Ordering::Relaxed);
+    }
+
+    /// Returns the requests from the number `start` on; `None` if no recording has begun.
+    pub fn since(&self, start: u64) -> Option<Vec<LoggedRequest>> {
+        let recording = self.recording.lock();
+        (recording.count > 0).then(|| recording.requests.range(recording.position(start)..).cloned().collect())
+    }
+
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Appends a request, if requests are recorded.
+    pub(crate) fn add(&self, request: LoggedRequest) -> Option<Entry> {
+        let mut recording = self.is_on().then(|| self.recording.lock())?;
+        let number = recording.requests.back().map_or(0, |last| last.number + 1);
+        if recording.requests.len() == KEPT {
+            recording.requests.pop_front();
+        }
+        recording.requests.push_back(LoggedRequest { number, ..request });
+        Some((recording.count, number))
+    }
+
+    /// Marks a request as done, with the content of its response.
+    pub(crate) fn finish(&self, (count, number): Entry, response: Option<LoggedRequest>) {
+        let mut recording = self.recording.lock();
+        let (is_current, at) = (recording.count == count, recording.position(number));
+        if let Some(request) = recording.requests.get_mut(at).filter(|found| is_current && found.number == number) {
+            request.is_done = true;
+            request.complete(response.unwrap_or_default());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_completes_only_the_request_of_its_own_recording() {
+        let log = RequestLog::default();
+        assert_eq!((log.add(LoggedRequest::default()), log.since(0)), (None, None));
+        log.record(true);
+        let earlier = log.add(LoggedRequest::default()).unwrap();
+        log.record(true);
+        let entries = [(); 2].map(|()| log.add(LoggedRequest::default()).unwrap());
+        log.finish(earlier, None);
+        log.finish(entries[1], None);
+        let done = |start| log.since(start).unwrap().iter().map(|request| request.is_done).collect::<Vec<_>>();
+        assert_eq!((done(0), done(1), done(9)), (vec![false, true], vec![true], vec![]));
+    }
+}
