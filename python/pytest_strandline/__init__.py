@@ -12,6 +12,8 @@ test first uses a fixture.
 | `kafka_topic_factory` | test | creates topics for this test: `kafka_topic_factory("dead-letters", partitions=2)` |
 | `kafka_producer` | test | a `strandline.Producer` with `linger.ms` 0, because a test waits for each of its records |
 | `kafka_consumer` | test | a `strandline.Consumer` of `kafka_topic`, from its start; iteration stops at its end |
+| `kafka_explore` | test | `strandline.explore.explore`, which fails the test if a fault makes a program lose work |
+| `kafka_replay` | test | `strandline.explore.replay`: what two versions of a program write differently |
 
 Options, for `[tool.pytest.ini_options]` in pyproject.toml: `strandline_config` (a list of KEY=VALUE, the broker's
 keys), `strandline_topic_config` (the same for the topics of the fixtures) and `strandline_topic_partitions`.
@@ -32,6 +34,7 @@ report has a section with the last records of its topics.
 
 from __future__ import annotations
 
+import warnings
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -41,6 +44,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from strandline import Cluster, Consumer, Producer
+    from strandline.differences import Differences
+    from strandline.explore import Report
     from strandline.testing import Clusters, ClusterSpec, KafkaTopic, TopicFactory
 
 
@@ -229,6 +234,47 @@ def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_clean
     return _kafka_cleanup.enter_context(
         kafka_cluster.consumer(kafka_topic, auto_offset_reset="earliest", stop_at_end=True)
     )
+
+
+@pytest.fixture
+def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
+    """Run a program with a fault at each of its points, and fail if it loses or doubles work; returns the report.
+
+    It takes the arguments of `strandline.explore.explore`. The cluster has the configs and the seed of the marker.
+    """
+    from strandline.explore import explore
+
+    def explore_and_check(program: Any, **options: Any) -> Report:
+        __tracebackhide__ = True
+        with ExitStack() as stack:
+            if options.get("cluster") is None:
+                spec = _spec(request.node)
+                options["cluster"] = stack.enter_context(_kafka_run.clusters.copy(spec) if spec.seed else spec.start())
+            report = explore(program, **options)
+        report.check()
+        request.node.add_report_section("call", "kafka_explore", str(report))
+        for doubt in report.doubts:
+            warnings.warn(f"kafka_explore does not count this run: {doubt}", stacklevel=2)
+        return report
+
+    return explore_and_check
+
+
+@pytest.fixture
+def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
+    """Run two versions of a program on forks of a snapshot, and return what they wrote differently.
+
+    It takes the arguments of `strandline.explore.replay`. A snapshot's cluster has the configs of the marker.
+    """
+    from strandline.explore import replay
+
+    def replay_and_show(snapshot: Any, old: Any, new: Any, **options: Any) -> Differences:
+        __tracebackhide__ = True
+        differences = replay(snapshot, old, new, **{"config": dict(_spec(request.node).config), **options})
+        request.node.add_report_section("call", "kafka_replay", repr(differences))
+        return differences
+
+    return replay_and_show
 
 
 def _uses_kafka(item: pytest.Item) -> bool:

@@ -844,10 +844,27 @@ class Cluster(_Connected):
         InvalidRequestError
             If no broker has this id.
         """
-    def end_session(self, group_id: str, member_id: str) -> None: ...
-    def heal(self) -> None:
-        """End all faults: heal the network and the disks, stop refusing requests, and resume or start every broker.
+    def end_session(self, group_id: str, member_id: str) -> None:
+        """Remove one member from its group at once, as the timeout of its session would.
 
+        The other members keep their sessions, and get its partitions. Jobs that it has locked in a queue are released.
+        A member that still runs notices this at its next heartbeat or commit, and joins again.
+
+        Parameters
+        ----------
+        group_id : str
+        member_id : str
+            As in `cluster.group(group_id).describe().members`.
+
+        Raises
+        ------
+        UnknownMemberIdError
+            If the group has no such member.
+        """
+    def heal(self) -> None:
+        """End all faults: heal the network and the disks, end the faults of requests, and resume or start every broker.
+
+        Held requests are executed, and brokers advertise their own API versions again.
         Replicas catch up afterwards: `wait_healthy` waits for that.
 
         Examples
@@ -1061,7 +1078,47 @@ class Broker:
         partition: int | None = None,
         min_offset: int | None = None,
         skip: int = 0,
-    ) -> RequestFault: ...
+    ) -> RequestFault:
+        """Hold requests of one API: the broker executes them when the fault ends.
+
+        Later requests on the same connection wait too. If the client closes the connection first, for example because
+        it is killed or its request times out, the held request is never executed.
+
+        Parameters
+        ----------
+        api : str
+            Kafka's name of the API: "Produce", "OffsetCommit", ...
+        times : int, optional
+            The number of requests; by default all.
+        topic : str, optional
+            Only requests that name this topic. The fault applies to the whole request.
+        client_id : str, optional
+            Only requests of this client.
+        partition : int, optional
+            Only requests that name this partition.
+        min_offset : int, optional
+            Only requests that commit, fetch or acknowledge this offset or a later one.
+        skip : int, default 0
+            How many of these requests pass first.
+
+        Returns
+        -------
+        RequestFault
+            `wait()` returns when `times` requests are held, and `end()` releases them.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     topic = cluster.create_topic("flights")
+        ...     fault = cluster.brokers[0].hold_requests("Produce", times=1)
+        ...     delivery = producer.send("flights", "EWR-IAH")
+        ...     fault.wait()
+        ...     before = topic.record_count
+        ...     fault.end()
+        ...     print(before, delivery.result().offset)
+        0 0
+        """
     def delay_requests(
         self,
         api: str,
@@ -1073,7 +1130,22 @@ class Broker:
         partition: int | None = None,
         min_offset: int | None = None,
         skip: int = 0,
-    ) -> RequestFault: ...
+    ) -> RequestFault:
+        """Execute requests of one API late. Later requests on the same connection wait too.
+
+        Parameters
+        ----------
+        api : str
+            Kafka's name of the API: "Produce", "OffsetCommit", ...
+        seconds : float
+            The delay of each request, by the system clock.
+        times, topic, client_id, partition, min_offset, skip
+            Select the requests, as in `hold_requests`.
+
+        Returns
+        -------
+        RequestFault
+        """
     def hold_responses(
         self,
         api: str,
@@ -1084,7 +1156,20 @@ class Broker:
         partition: int | None = None,
         min_offset: int | None = None,
         skip: int = 0,
-    ) -> RequestFault: ...
+    ) -> RequestFault:
+        """Execute requests of one API, and send their responses when the fault ends.
+
+        Parameters
+        ----------
+        api : str
+            Kafka's name of the API: "Produce", "OffsetCommit", ...
+        times, topic, client_id, partition, min_offset, skip
+            Select the requests, as in `hold_requests`.
+
+        Returns
+        -------
+        RequestFault
+        """
     def lose_responses(
         self,
         api: str,
@@ -1095,10 +1180,63 @@ class Broker:
         partition: int | None = None,
         min_offset: int | None = None,
         skip: int = 0,
-    ) -> RequestFault: ...
-    def record_requests(self, enabled: bool = True) -> None: ...
-    def requests(self, start: int = 0) -> Requests: ...
-    def advertise_versions(self, release: str | None) -> None: ...
+    ) -> RequestFault:
+        """Execute requests of one API, and close their connections instead of responding.
+
+        The client cannot know whether the work was done. A producer without idempotence writes its records again.
+
+        Parameters
+        ----------
+        api : str
+            Kafka's name of the API: "Produce", "OffsetCommit", ...
+        times, topic, client_id, partition, min_offset, skip
+            Select the requests, as in `hold_requests`.
+
+        Returns
+        -------
+        RequestFault
+        """
+    def record_requests(self, enabled: bool = True) -> None:
+        """Begin an empty list of the requests of clients, which `requests` returns.
+
+        Parameters
+        ----------
+        enabled : bool, default True
+            With `False` the broker keeps its list and stops adding to it.
+        """
+    def requests(self, start: int = 0) -> Requests:
+        """Return the requests of clients since `record_requests`, as a table; the broker keeps the last 100,000.
+
+        Parameters
+        ----------
+        start : int, default 0
+            The number of the first request to return.
+
+        Returns
+        -------
+        Requests
+
+        Raises
+        ------
+        RuntimeError
+            If `record_requests` was not called since the broker started.
+        """
+    def advertise_versions(self, release: str | None) -> None:
+        """Advertise only the API versions of an older release of Apache Kafka to clients.
+
+        A request in a newer version closes its connection, as it does in that release. Nothing else about the broker's
+        behaviour changes.
+
+        Parameters
+        ----------
+        release : str or None
+            From "2.1" to "4.3"; `None` for the broker's own versions.
+
+        Raises
+        ------
+        ValueError
+            If the release is unknown.
+        """
     def wait_down(self, timeout: float = 30.0) -> None:
         """Wait until the broker no longer runs, because it was stopped or killed, or has died.
 
@@ -1127,10 +1265,14 @@ class Broker:
 
 @final
 class RequestFault:
-    """An injected fault: requests that one broker refuses; created by `cluster.brokers[0].fail_requests`."""
+    """An injected fault: requests that one broker refuses, holds or delays, or whose responses it holds or loses.
+
+    Created by `cluster.brokers[0].fail_requests`, `hold_requests`, `delay_requests`, `hold_responses` and
+    `lose_responses`.
+    """
     @property
     def remaining(self) -> int | None:
-        """The number of requests that are still to be refused; `None` if there is no limit.
+        """The number of requests that the fault will still affect; `None` if there is no limit.
 
         Raises
         ------
@@ -1138,7 +1280,9 @@ class RequestFault:
             If the fault was ended, or the broker was restarted since.
         """
     def wait(self, timeout: float = 30.0) -> None:
-        """Wait until the broker has refused the requested number of requests.
+        """Wait until the fault has affected the requested number of requests.
+
+        A request whose response is held or lost has been executed by then.
 
         Parameters
         ----------
@@ -1153,7 +1297,7 @@ class RequestFault:
             If the fault was ended, or the broker was restarted since.
         """
     def end(self) -> None:
-        """Stop refusing requests."""
+        """End the fault: held and delayed requests are executed, and held responses are sent."""
 
 @final
 class Console:

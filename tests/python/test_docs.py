@@ -75,8 +75,8 @@ def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
     assert {"3:20", "3:34"} <= set(re.findall(r"wrong\.py:(\d+:\d+) - error", reported)), reported
 
 
-# The examples on the page about testing are tests, which `test_pytest_plugin.py` runs.
-PROGRAMS = [page for page in PAGES if page.stem != "testing" and examples(page)]
+# The examples on the pages about testing are tests, which `test_pytest_plugin.py` and `test_explore.py` run.
+PROGRAMS = [page for page in PAGES if page.stem not in ("testing", "crash-points") and examples(page)]
 
 
 @pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.stem)

@@ -94,6 +94,8 @@ def of_tests() -> list[object]:
         "what    topic   partition  offset  name          here   there\n"
         "config  orders                     retention.ms  1000\n"
         "record  orders  0          1                     99.00",
+        "order 0 is lost",
+        "no repeated run breaks exactly_once",
     ]
 
 

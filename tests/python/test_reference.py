@@ -23,8 +23,12 @@ MODULES = [
     "group.py",
     "metrics.py",
     "differences.py",
+    "requests.py",
     "types.py",
     "testing.py",
+    "explore.py",
+    "_explore/run.py",
+    "_explore/report.py",
 ]
 FIRST = ["Cluster", "Client", "Producer", "Consumer", "Topic", "Scan", "Stream", "Admin", "Group"]
 INTRODUCTION = """# Python reference
@@ -49,7 +53,8 @@ def described(names: set[str]) -> list[Described]:
     """Return the public classes and functions with a docstring, each with its name from outside."""
     found: dict[str, Described] = {}
     for module in MODULES:
-        is_own_module = module in ("types.py", "testing.py")
+        is_own_module = module in ("types.py", "testing.py") or "explore" in module
+        prefix = "explore" if "explore" in module else module.removesuffix(".py")
         for node in ast.parse((PACKAGE / module).read_text()).body:
             if (
                 not isinstance(node, ast.ClassDef | Function)
@@ -60,7 +65,7 @@ def described(names: set[str]) -> list[Described]:
             if node.name in names:
                 found.setdefault(node.name, (node.name, node))
             elif is_own_module and not node.name.startswith("_"):
-                found.setdefault(node.name, (f"{module.removesuffix('.py')}.{node.name}", node))
+                found.setdefault(node.name, (f"{prefix}.{node.name}", node))
     order = {name: place for place, name in enumerate(FIRST)}
     return sorted(found.values(), key=lambda one: order.get(one[1].name, len(FIRST)))
 

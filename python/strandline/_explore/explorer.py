@@ -1,0 +1,255 @@
+"""Runs the schedules of a program side by side, and repeats what it finds."""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline._explore import judge, search
+from strandline._explore.report import ExplorationError, Finding, Report, Result, hint
+from strandline._explore.schedule import KINDS, Line, name_of
+from strandline._explore.trial import Course, Rules, Trial
+
+if TYPE_CHECKING:
+    from strandline._explore.judge import Expectation
+    from strandline._explore.launcher import Launcher
+    from strandline._explore.run import Run
+    from strandline._explore.schedule import Kind, Schedule
+    from strandline._strandline import Cluster
+
+_PLAIN_RUNS = 3
+
+
+@dataclass(frozen=True)
+class Options:
+    """The arguments of `explore` that the search needs."""
+
+    outcome: Callable[[Run], Iterable[object]] | None
+    reset: Callable[[Run], object] | None
+    expect: Expectation
+    schedule: Schedule | None
+    faults: int
+    kinds: Sequence[Kind]
+    max_runs: int
+    repeats: int
+    workers: int
+    find_all: bool
+    allow_stuck: bool
+
+
+class Written(NamedTuple):
+    """A record that the program wrote: an item of the default outcome."""
+
+    topic: str
+    key: bytes | None
+    value: bytes | None
+
+    def __repr__(self) -> str:
+        key = "" if self.key is None else f" with key {self.key!r}"
+        return f"the record {self.value!r}{key} in {self.topic}"
+
+
+class _Played(NamedTuple):
+    schedule: Schedule
+    course: Course
+    work: list[object]
+
+
+def unfinished(name: str, course: Course) -> ExplorationError:
+    """Return the error for a program that does not end although it gets no fault."""
+    advice = "\nif it does not commit its inputs to the end, pass done=, which returns whether its work is done"
+    needs_advice = course.stuck.startswith("it has made no progress") and "requested to stop" not in course.stuck
+    return ExplorationError(f"{name} does not finish without any fault: {course.stuck}{advice * needs_advice}")
+
+
+class Explorer:
+    """One exploration of a program, on forks of a seeded cluster."""
+
+    def __init__(self, seeded: Cluster, launcher: Launcher, folder: Path, rules: Rules, options: Options) -> None:
+        """Prepare it; the runs have their files in `folder`."""
+        self._seeded, self._launcher, self._folder = seeded, launcher, folder
+        self._rules, self._options = rules, options
+        self._pool = ThreadPoolExecutor(options.workers, "strandline-explore")
+        self._cancelled = threading.Event()
+        self._report = Report(options.expect)
+        self._expected: list[object] = []
+
+    def explore(self) -> Report:
+        """Run the program without faults, and then with each schedule."""
+        began = time.monotonic()
+        try:
+            points = self._learn()
+            if self._options.schedule is None:
+                self._search(points)
+            else:
+                self._repeat_one(self._options.schedule)
+        finally:
+            self._cancelled.set()
+            self._pool.shutdown(cancel_futures=True)
+        self._report.seconds = time.monotonic() - began
+        return self._report
+
+    def _play(self, schedule: Schedule) -> _Played:
+        with ExitStack() as stack:
+            folder = tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True)
+            path = Path(stack.enter_context(folder))
+            cluster = stack.enter_context(self._seeded.fork())
+            trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, self._rules, self._cancelled)))
+            if self._options.reset is not None:
+                self._options.reset(trial.run)
+            course = trial.play(schedule)
+            return _Played(schedule, course, [] if course.stuck else self._work(trial.run, course))
+
+    def _work(self, run: Run, course: Course) -> list[object]:
+        if self._options.outcome is None:
+            messages = (message for topic in course.written for message in run.messages(topic))
+            return [Written(message.topic, message.key, message.value) for message in messages]
+        work = self._options.outcome(run)
+        if isinstance(work, str | bytes | Mapping) or not isinstance(work, Iterable):
+            raise TypeError(f"outcome returns a {type(work).__name__}: it must return a list of the work that was done")
+        return list(work)
+
+    def _learn(self) -> search.Points:
+        """Run the program without faults, and take its outcome, its pace and its points from that."""
+        plain = []
+        for played in self._pool.map(self._play, [()] * _PLAIN_RUNS):
+            if played.course.stuck:
+                raise unfinished("the program", played.course)
+            plain.append(played)
+        self._expected = plain[0].work
+        for played in plain[1:]:
+            only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
+            if any(only):
+                raise ExplorationError(
+                    f"two runs without faults have different outcomes: only one has {judge.listed(only[0])}, and only "
+                    f"the other {judge.listed(only[1])}. Pass an outcome= that leaves out times and random ids, and "
+                    "reset= if the program keeps data outside run.folder"
+                )
+        if not self._expected:
+            raise ExplorationError(
+                "the outcome of a run without faults is empty, so no loss could show: let seed= write the program's "
+                "input, and pass outcome= if the program does not write its results to topics"
+            )
+        courses = [played.course for played in plain]
+        points = search.common([course.points for course in courses])
+        self._rules = replace(
+            self._rules,
+            quiet=max(self._rules.quiet, 0.1 + 1.25 * min(course.longest_pause for course in courses)),
+            inputs=frozenset().union(*(course.inputs for course in courses)),
+            steady=points.steady,
+            reaches_end=all(course.reaches_end for course in courses),
+        )
+        return points
+
+    def _search(self, points: search.Points) -> None:
+        options, not_tried = self._options, self._report.not_tried
+        schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds)]
+        if not schedules:
+            raise ExplorationError(
+                f"the program has no point for the faults {', '.join(options.kinds)}: it must send one of the requests "
+                "that write, or run lines of a traced file equally often in each run"
+            )
+        passed = self._try(schedules, "single faults")
+        if options.faults == 1:
+            not_tried.append("pairs of faults; faults=2 tries them")
+        else:
+            firsts = [(one.schedule, search.named(one.course.points, points.files, points.steady)) for one in passed]
+            self._try(search.pairs(firsts, options.kinds), "pairs of faults")
+        if left_out := [kind for kind in KINDS if kind not in options.kinds]:
+            not_tried.append(f"the faults {', '.join(left_out)}, which kinds= leaves out")
+        if self._launcher.is_command:
+            not_tried.append("faults at lines, because the program is a command")
+        elif not any(isinstance(point, Line) for point in points.points):
+            not_tried.append("faults at lines, because no line of a traced file runs equally often in each run")
+        if points.varying:
+            names = ", ".join(points.varying[:8]) + (", ..." if len(points.varying) > 8 else "")
+            not_tried.append(f"{names}, whose counts differ between runs or reach {search.MOST_HITS}")
+
+    def _try(self, schedules: list[Schedule], what: str) -> list[_Played]:
+        """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
+        options, report = self._options, self._report
+        waiting = deque(enumerate(schedules))
+        running: dict[Future[_Played], int] = {}
+        finished: dict[int, tuple[_Played, Result]] = {}
+        suspects: list[int] = []
+        budget = options.max_runs - len(report.results)
+        while options.find_all or not report.findings:
+            while waiting and not suspects and len(running) < options.workers and waiting[0][0] < budget:
+                at, schedule = waiting.popleft()
+                running[self._pool.submit(self._play, schedule)] = at
+            if not running:
+                break
+            for future in wait(running, return_when=FIRST_COMPLETED).done:
+                at, played = running.pop(future), future.result()
+                finished[at] = played, self._judged(played)
+                if self._fails(finished[at][1]):
+                    suspects.append(at)
+            # The runs that began earlier end first, so that the same story is reported each time.
+            if not running:
+                self._confirm([finished[at] for at in sorted(suspects)])
+                suspects.clear()
+        ordered = [pair for _, pair in sorted(finished.items())]
+        report.results += [result for _, result in ordered]
+        if waiting:
+            is_found = report.findings and not options.find_all
+            reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
+            report.not_tried.append(f"{len(waiting)} of {len(schedules)} {what}, because {reason}")
+        return [played for played, result in ordered if played.course.is_reached and not self._fails(result)]
+
+    def _confirm(self, suspects: list[tuple[_Played, Result]]) -> None:
+        """Repeat failed runs. Without `find_all`, keep the first that always fails, or else the most reliable one."""
+        found = []
+        for played, result in suspects:
+            finding = self._finding(played.schedule, result, self._repeats(played.schedule))
+            if not finding.failed or (result.verdict == "stuck" and self._options.allow_stuck):
+                self._report.doubts.append(finding)
+                continue
+            found.append(finding)
+            if finding.failed == finding.repeats and not self._options.find_all:
+                break
+        if found:
+            self._report.findings += found if self._options.find_all else [max(found, key=lambda one: one.failed)]
+
+    def _repeat_one(self, schedule: Schedule) -> None:
+        results = self._repeats(schedule)
+        if all(result.verdict == "not reached" for result in results):
+            raise ExplorationError(
+                f'the program does not reach the points of the schedule "{name_of(schedule)}": '
+                "if its lines have moved, explore it without schedule="
+            )
+        first = next(filter(self._fails, results), None)
+        self._report.results.append(first or next(result for result in results if result.verdict != "not reached"))
+        if first is not None:
+            is_allowed = first.verdict == "stuck" and self._options.allow_stuck
+            (self._report.doubts if is_allowed else self._report.findings).append(
+                self._finding(schedule, first, results)
+            )
+        self._report.not_tried.append("all other schedules, because schedule= is given")
+
+    def _repeats(self, schedule: Schedule) -> list[Result]:
+        return [self._judged(played) for played in self._pool.map(self._play, [schedule] * self._options.repeats)]
+
+    def _judged(self, played: _Played) -> Result:
+        schedule, course, work = played
+        lost = [] if course.stuck else judge.without(self._expected, work)
+        doubled = judge.without(work, self._expected)
+        verdict = judge.verdict_of(lost, doubled, is_stuck=bool(course.stuck), is_reached=course.is_reached)
+        return Result(name_of(schedule), verdict, lost, doubled, course.story, course.stuck)
+
+    def _fails(self, result: Result) -> bool:
+        return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
+
+    def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
+        expect, is_stuck = self._options.expect, result.verdict == "stuck"
+        failed = sum(self._fails(other) and (other.verdict == "stuck") == is_stuck for other in repeats)
+        summary = judge.sentence(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
+        is_loss = bool(result.lost) and expect != "at_most_once"
+        return Finding(result, summary, failed, len(repeats), hint(schedule, result, is_loss))

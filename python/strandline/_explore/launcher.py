@@ -1,0 +1,214 @@
+"""The test's side of the fork server: it passes the program, starts instances, and reads what they report."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from strandline._explore.report import ExplorationError
+from strandline._explore.server import INSIDE, STACK
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from strandline._explore.run import Run
+    from strandline._explore.schedule import Fault
+
+Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
+
+# How long the server may take to import the program, and to end, in seconds.
+_PATIENCE = 120.0
+_SERVE = "import sys; from strandline._explore.server import serve; serve(sys.argv.pop())"
+
+
+def _tail(path: Path, lines: int) -> str:
+    return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
+
+
+def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
+    """Return a program as a pickle, the modules that this needs with their files, and the files of its code."""
+    if not callable(program):
+        if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
+            raise TypeError(
+                f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
+            )
+        return pickle.dumps([os.fspath(argument) for argument in program]), [], []
+    function: Any = program
+    while isinstance(function, functools.partial):
+        function = function.func
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"the program {function.__qualname__} is a generator: it must be a function or a coroutine")
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    files = [code.co_filename] if code else []
+    name = getattr(function, "__module__", "")
+    file = getattr(sys.modules.get(name), "__file__", None)
+    modules = [(name, os.path.abspath(file))] if file and file.endswith(".py") else []
+    if modules or name != "__main__":
+        with suppress(pickle.PicklingError, AttributeError):
+            return pickle.dumps(program), modules, files
+    try:
+        import cloudpickle
+    except ImportError:
+        raise TypeError(
+            f"the program {program!r} runs in another process, which cannot import it: "
+            "define it at the top level of a module, or pip install cloudpickle"
+        ) from None
+    return cloudpickle.dumps(program), [] if name == "__main__" else modules, files
+
+
+class Launcher:
+    """A fork server for one program."""
+
+    def __init__(self, program: Program, folder: Path, traced: Sequence[str | os.PathLike[str]] = ()) -> None:
+        """Start the server, which keeps its files in `folder`."""
+        if INSIDE in os.environ:
+            raise ExplorationError(
+                'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'
+            )
+        pickled, modules, files = _packed(program)
+        self.is_command = not callable(program)
+        folder.mkdir()
+        self._ready, self._output = folder / "ready", folder / "output"
+        setup = {
+            "path": [os.path.abspath(path) for path in sys.path],
+            "modules": modules,
+            "program": pickled.hex(),
+            "traced": [*files, *map(os.fspath, traced)],
+            "ready": str(self._ready),
+            "parent": os.getpid(),
+        }
+        (folder / "setup").write_text(json.dumps(setup))
+        self._lock = threading.Lock()
+        with self._output.open("wb") as output:
+            self._server = subprocess.Popen(
+                [sys.executable, "-u", "-c", _SERVE, folder / "setup"],
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+                env={**os.environ, INSIDE: "1"},
+                start_new_session=True,
+            )
+
+    def wait_ready(self) -> None:
+        """Wait until the server has imported the program."""
+        until = time.monotonic() + _PATIENCE
+        while not self._ready.exists():
+            self.check()
+            if time.monotonic() > until:
+                raise ExplorationError(f"importing the program has not ended after {_PATIENCE:g} s")
+            time.sleep(0.01)
+
+    def check(self) -> None:
+        """Raise an error if the server has ended."""
+        if (code := self._server.poll()) is not None:
+            raise ExplorationError(
+                f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
+            )
+
+    def send(self, **order: object) -> None:
+        """Send an order. If the server has ended, `check` reports that."""
+        assert self._server.stdin is not None
+        with self._lock, suppress(BrokenPipeError):
+            self._server.stdin.write(json.dumps(order).encode() + b"\n")
+            self._server.stdin.flush()
+
+    def close(self) -> None:
+        """End the server and all instances."""
+        assert self._server.stdin is not None
+        with self._lock, suppress(BrokenPipeError):
+            self._server.stdin.close()
+        try:
+            self._server.wait(10 if self._ready.exists() else 0)
+        except subprocess.TimeoutExpired:
+            self._server.kill()
+            self._server.wait()
+
+
+class Instance:
+    """One process of the program, from its start to its end. Times are those of `time.time()`."""
+
+    def __init__(self, launcher: Launcher, run: Run, prefix: Path, fault: Fault | None, traces: bool) -> None:
+        """Start it, with a fault at a line; the names of its files begin with `prefix`."""
+        self._launcher = launcher
+        self._events, self._output, self._stop = (prefix.with_suffix(end) for end in (".events", ".output", ".stop"))
+        self._events.touch()
+        self._output.touch()
+        self._read = 0
+        self._reads_stopping = False
+        self.fault = fault
+        self.started = time.time()
+        self.stopped: float | None = None
+        self.exit_code: int | None = None
+        self.events: list[dict[str, Any]] = []
+        launcher.send(
+            events=str(self._events),
+            output=str(self._output),
+            stop=str(self._stop),
+            bootstrap_servers=run.bootstrap_servers,
+            folder=str(run.folder),
+            schema_registry_url=run.schema_registry_url,
+            fault=str(fault) if fault else None,
+            traces=traces,
+        )
+
+    @property
+    def gets_sigterm(self) -> bool:
+        """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
+        return not self._reads_stopping
+
+    def poll(self) -> list[dict[str, Any]]:
+        """Read its new events, and return them."""
+        if self._events.stat().st_size == self._read:
+            return []
+        with self._events.open("rb") as file:
+            file.seek(self._read)
+            *lines, unfinished = file.read().split(b"\n")
+            self._read = file.tell() - len(unfinished)
+        events = [json.loads(line) for line in lines]
+        for event in events:
+            self._reads_stopping |= event["event"] == "reads stopping"
+            if event["event"] == "exit":
+                self.exit_code = event["code"]
+        self.events += events
+        return events
+
+    def signal(self, number: int, *, group: bool = True) -> None:
+        """Send a signal to its process group, or to its first process."""
+        self._launcher.send(events=str(self._events), signal=int(number), group=group)
+
+    def stop(self) -> None:
+        """Request an orderly end."""
+        self.stopped = time.time()
+        self._stop.touch()
+        if self.gets_sigterm:
+            self.signal(signal.SIGTERM)
+
+    def stack(self) -> str:
+        """Return the stacks of its threads; a command has none."""
+        if self._launcher.is_command or self.exit_code is not None:
+            return ""
+        start = size = self._output.stat().st_size
+        self.signal(STACK, group=False)
+        for _ in range(100):
+            time.sleep(0.05)
+            before, size = size, self._output.stat().st_size
+            if start < size == before:
+                break
+        lines = self._output.read_bytes()[start:].decode(errors="replace").splitlines()
+        own = (os.path.dirname(__file__), '"<string>"')
+        return "\n".join(line for line in lines if line and not any(part in line for part in own))
+
+    def output(self, lines: int = 20) -> str:
+        """Return the end of what it has printed."""
+        return _tail(self._output, lines)

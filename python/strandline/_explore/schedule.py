@@ -1,0 +1,109 @@
+"""Points at which a program can be interrupted, the faults at them, and their names.
+
+| name | point |
+|---|---|
+| `billing.py:23#2` | before line 23 runs for the second time |
+| `Produce#2` | the second request of this API |
+| `OffsetCommit:orders[0]@2` | the first request that commits offset 2 of this partition, or a later one |
+
+A fault is `kind:point`, and a schedule is faults joined by ` + `. Numbers count from the start of the instance of the
+program that gets the fault.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Literal, NamedTuple, TypeAlias
+
+Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie"]
+
+# In the order of the search: the first ones repeat most reliably.
+KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie")
+AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie")
+COMMITS = ("OffsetCommit", "TxnOffsetCommit")
+# The APIs whose requests are points.
+WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
+
+
+class Line(NamedTuple):
+    """The moment before a line runs for the time `number`; `file` is the end of its path."""
+
+    file: str
+    line: int
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.line}#{self.number}"
+
+
+class Nth(NamedTuple):
+    """A request by its API and its number among the requests of that API."""
+
+    api: str
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.api}#{self.number}"
+
+
+class Commit(NamedTuple):
+    """The first request that commits at least this offset. Timers send commits, so their numbers differ by run."""
+
+    api: str
+    topic: str
+    partition: int
+    offset: int
+
+    def __str__(self) -> str:
+        return f"{self.api}:{self.topic}[{self.partition}]@{self.offset}"
+
+
+Point: TypeAlias = Line | Nth | Commit
+
+
+class Fault(NamedTuple):
+    """One fault at one point."""
+
+    kind: Kind
+    point: Point
+
+    def __str__(self) -> str:
+        return f"{self.kind}:{self.point}"
+
+
+Schedule: TypeAlias = tuple[Fault, ...]
+
+
+def name_of(schedule: Schedule) -> str:
+    """Return the text that `parse` reads."""
+    return " + ".join(map(str, schedule))
+
+
+def parse(text: str) -> Schedule:
+    """Return the schedule with this name."""
+    return tuple(_fault(part.strip()) for part in text.split(" + "))
+
+
+def _fault(text: str) -> Fault:
+    name, _, point = text.partition(":")
+    kind = next((kind for kind in KINDS if kind == name), None)
+    if kind is None:
+        raise ValueError(f"the schedule has {text!r}: a fault must begin with one of {', '.join(KINDS)}, and a colon")
+    if kind in AT_LINES:
+        if found := re.fullmatch(r"(.+):(\d+)#([1-9]\d*)", point):
+            return Fault(kind, Line(found[1], int(found[2]), int(found[3])))
+        raise ValueError(f'the schedule has {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
+    if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
+        return Fault(kind, Nth(found[1], int(found[2])))
+    if (found := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and found[1] in COMMITS:
+        return Fault(kind, Commit(found[1], found[2], int(found[3]), int(found[4])))
+    raise ValueError(
+        f'the schedule has {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
+        f'"{kind}:OffsetCommit:orders[0]@1". The APIs are {", ".join(WRITES)}'
+    )
+
+
+def for_one_instance(pending: Schedule) -> Schedule:
+    """Return the first faults, up to the one that replaces the program's instance: all but a lost response do."""
+    last = next((at for at, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
+    return pending[: last + 1]

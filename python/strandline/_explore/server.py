@@ -1,0 +1,184 @@
+"""The fork server: a process that imports the program once, and forks an instance of it for each order.
+
+The test's process has a broker with threads, so it cannot fork. Orders are lines of JSON on the standard input. Each
+instance leads a process group, which is killed when the instance ends, and when the test's end of the pipe closes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import faulthandler
+import gc
+import importlib
+import importlib.util
+import inspect
+import json
+import os
+import pickle
+import select
+import signal
+import sys
+import threading
+import types
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from strandline._explore.run import Run
+from strandline._explore.schedule import parse
+from strandline._explore.tracer import Tracer, emit
+
+# Set in the server and its children.
+INSIDE = "STRANDLINE_EXPLORED"
+# An instance prints the stacks of its threads when it gets this signal.
+STACK = signal.SIGUSR2
+_PR_SET_PDEATHSIG = 1
+
+
+def _import(name: str, file: str) -> None:
+    """Import a module, also a script or a test that pytest has imported by its path."""
+    if name != "__main__":
+        with suppress(ImportError, ValueError):
+            found = importlib.util.find_spec(name)
+            if found and found.origin and os.path.realpath(found.origin) == os.path.realpath(file):
+                importlib.import_module(name)
+                return
+    spec = importlib.util.spec_from_file_location("__explored__" if name == "__main__" else name, file)
+    if spec is None or spec.loader is None:
+        raise ImportError(f"could not import {name} from {file}")
+    module = sys.modules[name] = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    # Unpickling imports the packages above a module too.
+    parent = name
+    while parent := parent.rpartition(".")[0]:
+        sys.modules.setdefault(parent, types.ModuleType(parent))
+    spec.loader.exec_module(module)
+
+
+def serve(setup_file: str) -> None:
+    """Load the program, and execute orders until the test's process closes the pipe."""
+    orders = os.dup(0)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    setup = json.loads(Path(setup_file).read_text())
+    sys.path[:] = setup["path"]
+    for name, file in setup["modules"]:
+        _import(name, file)
+    program = pickle.loads(bytes.fromhex(setup["program"]))
+    # Otherwise the collector of each instance would copy all pages of the server.
+    gc.freeze()
+    server = os.getpid()
+    Path(setup["ready"]).touch()
+    order = _fork_on_orders(orders, setup["parent"])
+    if order is not None:
+        # The instance ends as any Python program does: threads are joined, and exit handlers run.
+        _be_instance(program, order, setup["traced"], server)
+
+
+def _fork_on_orders(orders: int, parent: int) -> dict[str, Any] | None:
+    """Return its order in each new instance, and `None` in the server at its end."""
+    woken, waking = os.pipe()
+    os.set_blocking(waking, False)
+    signal.set_wakeup_fd(waking)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    # The file of events names an instance.
+    children: dict[str, int] = {}
+    unread = b""
+    while os.getppid() == parent:
+        ready, _, _ = select.select([orders, woken], [], [], 1.0)
+        if woken in ready:
+            os.read(woken, 4096)
+        _reap(children, os.WNOHANG)
+        if orders not in ready:
+            continue
+        if not (data := os.read(orders, 65536)):
+            break
+        *lines, unread = (unread + data).split(b"\n")
+        for order in map(json.loads, lines):
+            if "signal" in order:
+                if pid := children.get(order["events"]):
+                    _signal(pid, order["signal"], order["group"])
+            elif pid := _fork():
+                children[order["events"]] = pid
+            else:
+                signal.set_wakeup_fd(-1)
+                signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+                for descriptor in (orders, woken, waking):
+                    os.close(descriptor)
+                return dict(order)
+    for pid in children.values():
+        _signal(pid, signal.SIGKILL, True)
+    _reap(children, 0)
+    return None
+
+
+def _fork() -> int:
+    sys.stdout.flush()
+    sys.stderr.flush()
+    pid = os.fork()
+    # Both processes do this, so that the group exists whichever runs first.
+    with suppress(PermissionError, ProcessLookupError):
+        os.setpgid(pid, 0)
+    return pid
+
+
+def _signal(pid: int, number: int, is_for_group: bool) -> None:
+    # macOS refuses a signal to a group that has only ended processes.
+    with suppress(ProcessLookupError, PermissionError):
+        (os.killpg if is_for_group else os.kill)(pid, number)
+
+
+def _reap(children: dict[str, int], options: int) -> None:
+    for events, pid in list(children.items()):
+        ended, status = os.waitpid(pid, options)
+        if ended:
+            del children[events]
+            _signal(pid, signal.SIGKILL, True)
+            # The run's folder may be deleted already.
+            with suppress(FileNotFoundError), open(events, "ab") as file:
+                emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
+
+
+def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server: int) -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != server:
+        os._exit(1)
+    output = os.open(order["output"], os.O_WRONLY | os.O_APPEND)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    values = {"bootstrap_servers": order["bootstrap_servers"], "folder": order["folder"]}
+    os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
+    if isinstance(program, list):
+        for name, value in values.items():
+            program = [argument.replace(f"{{{name}}}", value) for argument in program]
+        # Python ignores this signal, and a command would inherit that.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        os.execvp(program[0], program)
+    events = os.open(order["events"], os.O_WRONLY | os.O_APPEND)
+    faulthandler.register(STACK, file=2, all_threads=True)
+    has_read = threading.Event()
+
+    def is_stopping() -> bool:
+        if not has_read.is_set():
+            has_read.set()
+            emit(events, "reads stopping")
+        return os.path.exists(order["stop"])
+
+    run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
+    arguments = [run] if _takes_run(program) else []
+    if order["traces"]:
+        Tracer(events, traced, parse(order["fault"])[0] if order["fault"] else None).start()
+    try:
+        result = program(*arguments)
+        if inspect.iscoroutine(result):
+            asyncio.run(result)
+    finally:
+        sys.settrace(None)
+
+
+def _takes_run(program: Any) -> bool:
+    try:
+        inspect.signature(program).bind(None)
+    except TypeError:
+        return False
+    return True

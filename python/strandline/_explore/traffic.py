@@ -1,0 +1,128 @@
+"""What the broker's list of requests shows about a run: the program's inputs, outputs, points and progress."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline._explore.schedule import COMMITS, WRITES, Commit, Nth
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline._explore.schedule import Point
+    from strandline.requests import Request
+
+# The `client.id` of the explorer's own requests.
+EXPLORER = "strandline-explorer"
+_FETCHES = ("Fetch", "ShareFetch")
+
+
+class Input(NamedTuple):
+    """A partition that a group of the program reads."""
+
+    group_id: str
+    topic: str
+    partition: int
+    is_queue: bool
+
+
+def moment(row: Request) -> float:
+    """Return when a request arrived, in seconds. The broker rounds down, which could put it before its cause."""
+    return (row.time + 0.9) / 1000
+
+
+class Traffic:
+    """The requests of the program in one run."""
+
+    def __init__(self) -> None:
+        """Begin without requests."""
+        # The number from which `add` needs the broker's list: earlier requests do not change any more.
+        self.start = 0
+        self.groups: set[str] = set()
+        self.has_transactions = False
+        self._requests: dict[int, list[Request]] = {}
+        self._fetches: list[float] = []
+        self._fetched: set[tuple[str, int]] = set()
+        self._inputs: set[Input] = set()
+        self._news: set[tuple[object, ...]] = set()
+
+    def add(self, rows: Iterable[Request]) -> bool:
+        """Take the rows from `start` on. Return whether they show progress: idle polls and repeated commits do not."""
+        requests: dict[int, list[Request]] = {}
+        for row in rows:
+            requests.setdefault(row.number, []).append(row)
+        # A request of a killed instance is never done, so the broker's list is only read for a while after it.
+        last = max(requests, default=self.start - 1)
+        waiting = (number for number, parts in requests.items() if not parts[0].done and number > last - 200)
+        self.start = min(waiting, default=last + 1)
+        known = len(self._news)
+        for number, parts in requests.items():
+            if parts[0].client_id != EXPLORER and self._requests.get(number) != parts:
+                if number not in self._requests and parts[0].api in _FETCHES:
+                    self._fetches.append(moment(parts[0]))
+                self._requests[number] = parts
+                for row in parts:
+                    self._note(row)
+        return len(self._news) > known
+
+    def _note(self, row: Request) -> None:
+        self.has_transactions |= row.transactional_id is not None
+        if row.group_id is not None:
+            self.groups.add(row.group_id)
+        if row.topic is not None and row.partition is not None:
+            if row.api == "Fetch":
+                self._fetched.add((row.topic, row.partition))
+            elif row.group_id is not None and row.api in (*COMMITS, "OffsetFetch", "ShareFetch"):
+                self._inputs.add(Input(row.group_id, row.topic, row.partition, row.api == "ShareFetch"))
+        if row.api == "OffsetCommit":
+            self._news.add((row.group_id, row.topic, row.partition, row.offset, row.error))
+        elif row.api in WRITES or row.api == "SyncGroup" or (row.api in _FETCHES and row.records):
+            self._news.add((row.number, row.done))
+
+    def inputs(self) -> set[Input]:
+        """Return the partitions whose offsets a group uses, and the fetched partitions of the same topics."""
+        return self._inputs | {
+            known._replace(partition=partition)
+            for known in self._inputs
+            for topic, partition in self._fetched
+            if topic == known.topic
+        }
+
+    def written(self) -> list[str]:
+        """Return the topics that the program has written to."""
+        return sorted({row.topic for row in self.writes() if row.api == "Produce" and row.topic and not row.error})
+
+    def writes(self) -> list[Request]:
+        """Return the rows of the requests that can be points."""
+        return [row for parts in self._requests.values() if parts[0].api in WRITES for row in parts]
+
+    def interrupted(self, fault: str) -> list[Request]:
+        """Return the first row of each request that got this fault. A response is only taken from a done request."""
+        rows = (parts[0] for parts in self._requests.values())
+        return [row for row in rows if row.fault == fault and (row.done or fault == "held")]
+
+    def first_fetch(self, since: float) -> float | None:
+        """Return when the program first fetched after this time."""
+        return next((time for time in self._fetches if time >= since), None)
+
+    def points(self, since: float, until: float) -> list[tuple[float, Point]]:
+        """Return the requests of the instance that ran between these times as points, each with its time."""
+        counts: Counter[str] = Counter()
+        points: dict[Point, float] = {}
+        for parts in self._requests.values():
+            api, time = parts[0].api, moment(parts[0])
+            if api not in WRITES or not since <= time < until:
+                continue
+            counts[api] += 1
+            if api not in COMMITS:
+                points[Nth(api, counts[api])] = time
+                continue
+            commits = (
+                Commit(api, row.topic, row.partition, row.offset)
+                for row in parts
+                if row.topic is not None and row.partition is not None and row.offset
+            )
+            if new := next((commit for commit in commits if commit not in points), None):
+                points[new] = time
+        return [(time, point) for point, time in points.items()]

@@ -1,0 +1,40 @@
+"""What the programs of the gallery have in common: their input, and where they keep their work.
+
+Each program has a mistake that users of Kafka often report, and with `mended=True` its remedy.
+"""
+
+import sqlite3
+from contextlib import closing
+
+import strandline as sl
+from strandline.explore import Run
+
+
+def three_orders(cluster: sl.Cluster) -> None:
+    cluster.create_topic("invoices")
+    with cluster.producer() as producer:
+        for number in range(3):
+            producer.send("orders", f"order {number}", key=str(number))
+
+
+def save(run: Run, order: bytes) -> None:
+    """Bill an order, idempotently."""
+    (run.folder / order.decode()).touch()
+
+
+def saved(run: Run) -> list[str]:
+    return [path.name for path in run.folder.glob("order *")]
+
+
+def database(run: Run) -> sqlite3.Connection:
+    """Open a database in which each statement is a transaction."""
+    db = sqlite3.connect(run.folder / "shop.db", isolation_level=None, timeout=60)
+    db.executescript(
+        "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS bills (name); CREATE TABLE IF NOT EXISTS seen (name)"
+    )
+    return db
+
+
+def bills(run: Run) -> list[str]:
+    with closing(database(run)) as db:
+        return [name for (name,) in db.execute("SELECT name FROM bills")]

@@ -1,0 +1,35 @@
+"""Programs of the gallery that use kafka-python.
+
+Its consumer joins again and again if the timeout of `poll` is shorter than a rebalance, so they wait longer.
+"""
+
+from kafka import KafkaConsumer
+
+from shop import database, save
+from strandline.explore import Run
+
+
+def commit_inside_batch(run: Run, mended: bool) -> None:
+    """`commit()` commits all records that `poll` has returned, not the one in work."""
+    config = run.consumer_config("kafka-python")
+    consumer = KafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config)
+    while not run.stopping:
+        for messages in consumer.poll(timeout_ms=500).values():
+            for message in messages:
+                save(run, message.value)
+                if not mended:
+                    consumer.commit()
+            consumer.commit()
+    consumer.close()
+
+
+def plain_insert(run: Run, mended: bool) -> None:
+    """A commit after the work gives at least once, so the work must be idempotent for exactly once."""
+    config, db = run.consumer_config("kafka-python"), database(run)
+    consumer = KafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config)
+    insert = "INSERT INTO bills SELECT ?1" + (" WHERE ?1 NOT IN (SELECT name FROM bills)" if mended else "")
+    while not run.stopping:
+        for messages in consumer.poll(timeout_ms=500, max_records=1).values():
+            db.execute(insert, [messages[0].value.decode()])
+            consumer.commit()
+    consumer.close()

@@ -1,0 +1,72 @@
+"""Programs of the gallery that use Strandline's client, and programs that rely on its own guarantees."""
+
+import strandline as sl
+from shop import save
+from strandline.explore import Run
+
+
+def buffered_writes(run: Run, mended: bool) -> None:
+    """Records wait in memory for a bulk write, while the client commits them."""
+    config, buffer = run.consumer_config("strandline"), []
+    with sl.Consumer(group_id="billing", enable_auto_commit=not mended, **config) as consumer:
+        consumer.subscribe(["orders"])
+        while buffer or not run.stopping:
+            if messages := consumer.poll(timeout=0.2):
+                buffer += messages
+            elif buffer:
+                while buffer:
+                    save(run, buffer.pop().value)
+                consumer.commit()
+
+
+def accept_before_work(run: Run, mended: bool) -> None:
+    """A worker accepts its job when it gets it."""
+    with sl.connect(run.bootstrap_servers) as client, client.queue("orders", group_id="billing") as queue:
+        while not run.stopping:
+            if job := queue.next(timeout=0.05):
+                if not mended:
+                    job.accept()
+                save(run, job.value)
+                if mended:
+                    job.accept()
+
+
+def process(run: Run) -> None:
+    with sl.Consumer(group_id="billing", **run.consumer_config("strandline")) as consumer:
+        consumer.subscribe(["orders"])
+        consumer.process(lambda message: save(run, message.value), workers=2)
+
+
+def process_in_transactions(run: Run) -> None:
+    def bill(message: sl.Message) -> None:
+        with producer.transaction() as tx:
+            producer.send("invoices", message.value)
+            tx.send_offsets(consumer)
+
+    producer = sl.Producer(transactional_id="billing", **run.producer_config("strandline"))
+    with (
+        producer,
+        sl.Consumer(group_id="billing", enable_auto_commit=False, **run.consumer_config("strandline")) as consumer,
+    ):
+        consumer.subscribe(["orders"])
+        consumer.process(bill, retries=0)
+
+
+def queue_run(run: Run) -> None:
+    with sl.connect(run.bootstrap_servers) as client:
+        client.queue("orders", group_id="billing").run(lambda job: save(run, job.value), workers=2)
+
+
+def three_payments(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        for ts in (1_000, 61_000, 121_000):
+            producer.send("payments", {"ts": ts, "amount": ts // 1000})
+
+
+def pipeline(run: Run) -> None:
+    def totals(payments):
+        return payments.group_by("window_start").aggregate([("amount", "sum")])
+
+    with sl.connect(run.bootstrap_servers) as client:
+        inputs = {"payments": sl.rows("payments", time="ts")}
+        client.pipeline("totals", totals, inputs=inputs, window="1m", output="totals").run(until="latest")

@@ -1,0 +1,131 @@
+"""The explorer finds the mistake of each program in `gallery`, and accuses none that is mended.
+
+`make test` runs a part. STRANDLINE_EXPLORATIONS sets how often each faulty program is explored in `make soak`.
+"""
+
+import os
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+import pytest
+
+import shop
+import with_aiokafka
+import with_confluent
+import with_kafka_python
+import with_strandline
+from strandline.explore import Report, explore
+
+
+class Mistake(NamedTuple):
+    function: Callable[..., object]
+    expect: str
+    outcome: Callable[..., list[str]] | None
+    verdict: str
+    # The kinds of faults that show it.
+    kinds: str
+
+
+GALLERY = {
+    mistake.function.__name__: mistake
+    for mistake in [
+        Mistake(with_confluent.auto_commit, "exactly_once", shop.saved, "lost", "stall"),
+        Mistake(with_confluent.commit_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
+        Mistake(with_confluent.commit_before_flush, "at_least_once", None, "lost", "hold kill kill-after"),
+        Mistake(with_confluent.thread_pool, "at_least_once", shop.saved, "lost", "stall"),
+        Mistake(with_confluent.no_idempotence, "at_most_once", None, "doubled", "lose"),
+        Mistake(
+            with_confluent.commit_outside_transaction,
+            "exactly_once",
+            None,
+            "doubled",
+            "hold stall kill kill-after zombie",
+        ),
+        Mistake(with_confluent.seen_before_work, "exactly_once", shop.bills, "lost", "stall kill"),
+        Mistake(with_confluent.check_then_write, "exactly_once", shop.bills, "doubled", "zombie"),
+        Mistake(with_confluent.command, "at_least_once", None, "lost", "hold kill-after"),
+        Mistake(with_aiokafka.auto_commit_in_asyncio, "at_least_once", shop.saved, "lost", "stall"),
+        Mistake(with_aiokafka.send_without_wait, "at_least_once", None, "lost", "hold kill kill-after"),
+        Mistake(with_kafka_python.commit_inside_batch, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
+        Mistake(with_kafka_python.plain_insert, "exactly_once", shop.bills, "doubled", "hold stall kill zombie"),
+        Mistake(with_strandline.buffered_writes, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
+        Mistake(with_strandline.accept_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
+    ]
+}
+
+
+def explored(name: str, mended: bool, **options: Any) -> Report:
+    mistake = GALLERY[name]
+    program: Any = partial(mistake.function, mended=mended)
+    if name == "command":
+        program = [sys.executable, with_confluent.__file__, "mended" if mended else "faulty"]
+    return explore(program, seed=shop.three_orders, outcome=mistake.outcome, expect=mistake.expect, **options)
+
+
+def check_found(name: str, report: Report) -> None:
+    assert len(report.findings) == 1, report
+    result = report.findings[0].result
+    assert result.verdict == GALLERY[name].verdict, report
+    assert result.schedule.partition(":")[0] in GALLERY[name].kinds.split(), report
+
+
+def check_cleared(report: Report) -> None:
+    assert not report.findings, report
+    assert all(doubt.result.verdict == "stuck" for doubt in report.doubts), report
+    assert sum(result.verdict != "not reached" for result in report.results) > len(report.results) / 2, report
+
+
+# Each client, and with `test_explore.py` each fault.
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("auto_commit_in_asyncio", "stall"),
+        ("commit_before_flush", "hold"),
+        ("no_idempotence", "lose"),
+        ("commit_inside_batch", "kill-after"),
+        ("buffered_writes", "kill"),
+        ("check_then_write", "zombie"),
+    ],
+)
+def test_a_fault_shows_a_mistake(name: str, kind: str) -> None:
+    check_found(name, explored(name, False, kinds=[kind], timeout=60))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", GALLERY)
+def test_a_faulty_program_is_found_each_time_within_30_seconds(name: str) -> None:
+    for _ in range(int(os.environ.get("STRANDLINE_EXPLORATIONS", "10"))):
+        report = explored(name, False)
+        print(report)
+        check_found(name, report)
+        assert report.seconds < 30, report
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", GALLERY)
+def test_a_mended_program_is_not_accused(name: str) -> None:
+    report = explored(name, True)
+    print(report)
+    check_cleared(report)
+
+
+OWN = {
+    "process": {"outcome": shop.saved},
+    "process_in_transactions": {"expect": "exactly_once"},
+    "queue_run": {"outcome": shop.saved},
+    "pipeline": {
+        "expect": "exactly_once",
+        "seed": with_strandline.three_payments,
+        "outcome": lambda run: [message.value for message in run.messages("totals")],
+    },
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", OWN)
+def test_our_own_loops_keep_their_guarantees(name: str) -> None:
+    report = explore(getattr(with_strandline, name), **{"seed": shop.three_orders, **OWN[name]})
+    print(report)
+    check_cleared(report)
