@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from strandline._explore.schedule import Kind, Schedule
     from strandline._strandline import Cluster
 
-_PLAIN_RUNS = 3
+# The runs without faults are idle for different times, so that the lines of idle polls have different counts.
+_LINGERS = (0.0, 0.25, 0.55)
 
 
 @dataclass(frozen=True)
@@ -97,12 +98,13 @@ class Explorer:
         self._report.seconds = time.monotonic() - began
         return self._report
 
-    def _play(self, schedule: Schedule) -> _Played:
+    def _play(self, schedule: Schedule, linger: float = 0.0) -> _Played:
+        rules = replace(self._rules, linger=linger)
         with ExitStack() as stack:
             folder = tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True)
             path = Path(stack.enter_context(folder))
             cluster = stack.enter_context(self._seeded.fork())
-            trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, self._rules, self._cancelled)))
+            trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, rules, self._cancelled)))
             if self._options.reset is not None:
                 self._options.reset(trial.run)
             course = trial.play(schedule)
@@ -120,7 +122,7 @@ class Explorer:
     def _learn(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
         plain = []
-        for played in self._pool.map(self._play, [()] * _PLAIN_RUNS):
+        for played in self._pool.map(self._play, [()] * len(_LINGERS), _LINGERS):
             if played.course.stuck:
                 raise unfinished("the program", played.course)
             plain.append(played)

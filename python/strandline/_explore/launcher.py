@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import functools
 import inspect
+import io
 import json
+import marshal
 import os
 import pickle
+import pkgutil
 import signal
 import subprocess
 import sys
@@ -14,6 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from types import CodeType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from strandline._explore.report import ExplorationError
@@ -57,6 +61,11 @@ def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
             return pickle.dumps(program), modules, files
+    return _by_value(program), [] if name == "__main__" else modules, files
+
+
+def _by_value(program: Program) -> bytes:
+    """Return the pickle of a function that another process cannot import."""
     try:
         import cloudpickle
     except ImportError:
@@ -64,7 +73,20 @@ def _packed(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
             f"the program {program!r} runs in another process, which cannot import it: "
             "define it at the top level of a module, or pip install cloudpickle"
         ) from None
-    return cloudpickle.dumps(program), [] if name == "__main__" else modules, files
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+        def reducer_override(self, value: object) -> object:
+            # The classes of confluent-kafka name a module that does not exist.
+            if isinstance(value, type) and value.__module__ == "cimpl":
+                return pkgutil.resolve_name, (f"confluent_kafka.cimpl:{value.__name__}",)
+            # cloudpickle would drop the name of the file, which the points need.
+            if isinstance(value, CodeType):
+                return marshal.loads, (marshal.dumps(value),)
+            return super().reducer_override(value)
+
+    pickled = io.BytesIO()
+    Pickler(pickled).dump(program)
+    return pickled.getvalue()
 
 
 class Launcher:
@@ -84,7 +106,7 @@ class Launcher:
             "path": [os.path.abspath(path) for path in sys.path],
             "modules": modules,
             "program": pickled.hex(),
-            "traced": [*files, *map(os.fspath, traced)],
+            "traced": files + [os.fspath(path) for path in traced],
             "ready": str(self._ready),
             "parent": os.getpid(),
         }

@@ -48,7 +48,8 @@ def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], 
     steps: list[Step] = []
     for row in rows:
         action, time = _action(row, has_one_input), moment(row)
-        if action is None:
+        # A request that waits after a held one has had no effect.
+        if action is None or not (row.done or row.fault):
             continue
         if row.fault:
             steps.append(Step(time, "fault", _FAULTS.get(row.fault, "the program {}").format(action)))

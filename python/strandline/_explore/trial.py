@@ -62,6 +62,8 @@ class Rules:
     """A run that makes progress for this long is stuck too."""
     done: Callable[[Run], object] | None = None
     traces: bool = True
+    linger: float = 0.0
+    """How much longer than needed the program is idle before it is stopped."""
     quiet: float = 0.3
     """How long the client's timers need for what they do in the background."""
     inputs: frozenset[Input] = frozenset()
@@ -279,7 +281,9 @@ class Trial:
             self._last_fault = self._instances[-1].started
         elif fault.kind == "stall":
             self._wait_quiet()
-            self._stalls.append((event["time"], time.time()))
+            # If another thread goes on polling, the requests are the program's own.
+            if not any(other["event"] == "poll" and other["time"] > event["time"] for other in current.events):
+                self._stalls.append((event["time"], time.time()))
             self._kill(current, "the program is killed")
         else:
             self._kill(current, None)
@@ -348,6 +352,7 @@ class Trial:
         if now < self._next_check or not (has_begun or now - current.started > _GRACE + 3 * self._startup()):
             return False
         pause = _BEFORE_SIGTERM if any(instance.gets_sigterm for instance in self._living()) else _BEFORE_STOP
+        pause += self._rules.linger
         # A program that writes while it has no input is never idle.
         is_overdue = self._finished_since is not None and now - self._finished_since > _GRACE
         if self._idle() < pause and not is_overdue and now < self._next_check + _GRACE / 2:

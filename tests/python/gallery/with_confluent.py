@@ -14,6 +14,13 @@ from strandline.explore import Run
 MANUAL = {"group.id": "billing", "enable.auto.commit": False}
 
 
+def producer_of(config: dict[str, object]) -> Producer:
+    producer = Producer(config)
+    # Otherwise the first record waits a second for the metadata of its topic.
+    producer.list_topics("invoices")
+    return producer
+
+
 def auto_commit(run: Run, mended: bool) -> None:
     """The client commits what `poll` has returned, even if the work is not done yet."""
     consumer = Consumer({**run.config, "group.id": "billing", "enable.auto.offset.store": not mended})
@@ -42,7 +49,7 @@ def commit_before_work(run: Run, mended: bool) -> None:
 
 def commit_before_flush(run: Run, mended: bool) -> None:
     """`produce` only queues a record."""
-    consumer, producer = Consumer({**run.config, **MANUAL}), Producer(run.producer_config("librdkafka"))
+    consumer, producer = Consumer({**run.config, **MANUAL}), producer_of(run.producer_config("librdkafka"))
     consumer.subscribe(["orders"])
     while not run.stopping:
         if message := consumer.poll(0.05):
@@ -71,7 +78,7 @@ def thread_pool(run: Run, mended: bool) -> None:
 def no_idempotence(run: Run, mended: bool) -> None:
     """The commit comes first, for at most once. But by default the producer's retries write a record again."""
     consumer = Consumer({**run.config, **MANUAL})
-    producer = Producer({**run.producer_config("librdkafka"), "enable.idempotence": mended})
+    producer = producer_of({**run.producer_config("librdkafka"), "enable.idempotence": mended})
     consumer.subscribe(["orders"])
     while not run.stopping:
         if message := consumer.poll(0.05):
@@ -84,10 +91,8 @@ def no_idempotence(run: Run, mended: bool) -> None:
 def commit_outside_transaction(run: Run, mended: bool) -> None:
     """The results are in a transaction, and the offsets are not."""
     consumer = Consumer({**run.config, **MANUAL})
-    producer = Producer({**run.producer_config("librdkafka"), "transactional.id": "billing"})
+    producer = producer_of({**run.producer_config("librdkafka"), "transactional.id": "billing"})
     producer.init_transactions()
-    # Otherwise the first record waits a second for the metadata of its topic.
-    producer.list_topics("invoices")
     consumer.subscribe(["orders"])
     while not run.stopping:
         if message := consumer.poll(0.05):
@@ -138,7 +143,7 @@ def command(mended: bool) -> None:
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
     consumer = Consumer({**config, **MANUAL, "auto.offset.reset": "earliest"})
-    producer = Producer(config)
+    producer = producer_of(config)
     consumer.subscribe(["orders"])
     while not stopping.is_set():
         if message := consumer.poll(0.05):
