@@ -34,14 +34,14 @@ def copies(run: Run, change=lambda order: order) -> None:
 
 
 def test_a_schedule_repeats_one_story() -> None:
-    report = explore(copies, expect="exactly_once", schedule="hold:OffsetCommit:orders[0]@2", repeats=2, **PATIENT)
+    report = explore(copies, expect="exactly_once", schedule="hold:OffsetCommit:orders[0]@1", repeats=2, **PATIENT)
     assert str(report).splitlines()[:5] == [
-        "the record b'order 1' with key b'1' in invoices is done more than once "
-        '(schedule "hold:OffsetCommit:orders[0]@2"; failed in 2 of 2 repeats)',
-        "  1. poll returns orders[0] offset 1",
-        "  2. the program writes 1 record to invoices[0] at offset 1",
-        "  3. the broker does not get the request that commits offset 2",
-        "  4. the program is killed, and starts again at offset 1",
+        "the record b'order 0' with key b'0' in invoices is done more than once "
+        '(schedule "hold:OffsetCommit:orders[0]@1"; failed in 2 of 2 repeats)',
+        "  1. poll returns orders[0] offset 0",
+        "  2. the program writes 1 record to invoices[0] at offset 0",
+        "  3. the broker does not get the request that commits offset 1",
+        "  4. the program is killed, and starts again at offset 0",
     ]
     with pytest.raises(AssertionError, match="is done more than once"):
         report.check()
@@ -66,6 +66,7 @@ def gives_up(run: Run) -> None:
         consumer.commit()
 
 
+@pytest.mark.long
 def test_a_pair_of_faults_finds_what_no_single_one_does() -> None:
     report = explore(gives_up, faults=2, kinds=["hold"], repeats=1, **PATIENT)
     [finding] = report.findings

@@ -15,6 +15,7 @@ import shop
 import with_aiokafka
 import with_confluent
 import with_kafka_python
+import with_pipeline
 import with_strandline
 from strandline.explore import Report, explore
 
@@ -77,14 +78,12 @@ def check_cleared(report: Report) -> None:
     assert sum(result.verdict != "not reached" for result in report.results) > len(report.results) / 2, report
 
 
-# Each client, and with `test_explore.py` each fault.
+# With `test_explore.py`, each kind of fault.
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
         ("auto_commit_in_asyncio", "stall"),
-        ("commit_before_flush", "hold"),
         ("no_idempotence", "lose"),
-        ("commit_inside_batch", "kill-after"),
         ("buffered_writes", "kill"),
         ("check_then_write", "zombie"),
     ],
@@ -112,20 +111,20 @@ def test_a_mended_program_is_not_accused(name: str) -> None:
 
 
 OWN = {
-    "process": {"outcome": shop.saved},
-    "process_in_transactions": {"expect": "exactly_once"},
-    "queue_run": {"outcome": shop.saved},
-    "pipeline": {
-        "expect": "exactly_once",
-        "seed": with_strandline.three_payments,
-        "outcome": lambda run: [message.value for message in run.messages("totals")],
-    },
+    "process": (with_strandline.process, {"outcome": shop.saved}),
+    "process_in_transactions": (with_strandline.process_in_transactions, {"expect": "exactly_once"}),
+    "queue_run": (with_strandline.queue_run, {"outcome": shop.saved}),
+    "pipeline": (
+        with_pipeline.pipeline,
+        {"expect": "exactly_once", "seed": with_pipeline.three_payments, "outcome": with_pipeline.written},
+    ),
 }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", OWN)
 def test_our_own_loops_keep_their_guarantees(name: str) -> None:
-    report = explore(getattr(with_strandline, name), **{"seed": shop.three_orders, **OWN[name]})
+    program, options = OWN[name]
+    report = explore(program, **{"seed": shop.three_orders, **options})
     print(report)
     check_cleared(report)

@@ -115,6 +115,7 @@ class Trial:
         self._last_fault = 0.0
         self._has_faults = False
         self._failures = 0
+        self._ended_at: list[offsets.Position] | None = None
         self._finished_since: float | None = None
         self._next_check = 0.0
         self._checked = 0
@@ -317,6 +318,11 @@ class Trial:
         """Start the program again if it has ended by itself too early, and return whether it was."""
         if current.exit_code == 0 and (not self._rules.reaches_end or self._is_at_end()):
             return False
+        if current.exit_code == 0 and self._traffic.first_fetch(current.started) is not None:
+            # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
+            before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
+            if before == self._ended_at:
+                return False
         if not self._has_faults:
             raise _Stuck(f"it has ended with exit code {current.exit_code}")
         self._failures += 1

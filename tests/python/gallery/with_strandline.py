@@ -55,18 +55,3 @@ def process_in_transactions(run: Run) -> None:
 def queue_run(run: Run) -> None:
     with sl.connect(run.bootstrap_servers) as client:
         client.queue("orders", group_id="billing").run(lambda job: save(run, job.value), workers=2)
-
-
-def three_payments(cluster: sl.Cluster) -> None:
-    with cluster.producer() as producer:
-        for ts in (1_000, 61_000, 121_000):
-            producer.send("payments", {"ts": ts, "amount": ts // 1000})
-
-
-def pipeline(run: Run) -> None:
-    def totals(payments):
-        return payments.group_by("window_start").aggregate([("amount", "sum")])
-
-    with sl.connect(run.bootstrap_servers) as client:
-        inputs = {"payments": sl.rows("payments", time="ts")}
-        client.pipeline("totals", totals, inputs=inputs, window="1m", output="totals").run(until="latest")
