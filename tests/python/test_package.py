@@ -68,9 +68,10 @@ def test_a_missing_docstring_is_found() -> None:
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
-    # Libraries that are imported only for type checking, and have no types of their own.
+    # Libraries that are imported only for type checking, and have no types of their own; and aliases of a
+    # `Literal`, which stubtest takes for a union.
     allowed = tmp_path / "allowed"
-    allowed.write_text(r"strandline\.\w+\.(pandas|pyarrow|pc)")
+    allowed.write_text(r"strandline\.\w+\.(pandas|pyarrow|pc)|strandline\._explore\.\w+\.(Expectation|Kind|Verdict)")
     checked = subprocess.run(
         [sys.executable, "-m", "mypy.stubtest", "strandline", "--mypy-config-file", PYPROJECT, "--allowlist", allowed],
         capture_output=True,

@@ -74,7 +74,7 @@ def _by_value(program: Program) -> bytes:
             "define it at the top level of a module, or pip install cloudpickle"
         ) from None
 
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         def reducer_override(self, value: object) -> object:
             # The classes of confluent-kafka name a module that does not exist.
             if isinstance(value, type) and value.__module__ == "cimpl":
@@ -85,7 +85,7 @@ def _by_value(program: Program) -> bytes:
             return super().reducer_override(value)
 
     pickled = io.BytesIO()
-    Pickler(pickled).dump(program)
+    _Pickler(pickled).dump(program)
     return pickled.getvalue()
 
 
