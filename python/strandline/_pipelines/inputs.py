@@ -163,7 +163,8 @@ class Reader:
         try:
             table = scan.to_pyarrow()
         except InvalidRecordError as error:
-            advice = f'give input {self.name!r} a schema that fits, or errors="reject"'
+            policy = "reject" if isinstance(self.input, Rows) else "null"
+            advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
             sentence = f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}"
             raise PipelineError(sentence) from error
         if not is_json and self._has_fields:
@@ -235,7 +236,7 @@ def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
 
 
 class KeptTable:
-    """The last row of each key of a topic.
+    """The last row of each key of a topic. If a key is in several partitions, the newest timestamp decides.
 
     It changes only by reading the topic, also if that is the pipeline's own output. So it equals the table that a
     restart loads.
@@ -245,6 +246,9 @@ class KeptTable:
         """Create it without rows."""
         self.reader = reader
         self.next: dict[int, int] = {}
+        # The last record of each key in each partition, also if it is a tombstone.
+        self._records: pa.Table | None = None
+        self._has_moved_keys = False
         self._rows: pa.Table | None = None
 
     def update(self, ends: Ranges) -> pa.Table:
@@ -254,14 +258,23 @@ class KeptTable:
             for partition, (first, end) in ends.items()
             if (start := max(first, self.next.get(partition, 0))) < end
         }:
-            for _, rows in by_partition(self.reader.read(unread)):
-                self._apply(rows.filter(rows[ERROR].is_null()))
+            for partition, rows in by_partition(self.reader.read(unread)):
+                self._apply(partition, rows.filter(rows[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
+        if self._rows is None and (rows := self._records) is not None:
+            if self._has_moved_keys:
+                rows = rows.sort_by([(STAMP, "ascending"), (PARTITION, "ascending")])
+                rows = last_of_each_key(rows, rows[KEY])
+            self._rows = rows.filter(pc.invert(rows[TOMBSTONE])) if pc.any(rows[TOMBSTONE]).as_py() else rows
         return self.reader.empty() if self._rows is None else self._rows
 
-    def _apply(self, rows: pa.Table) -> None:
-        newest = last_of_each_key(rows, rows[KEY])
-        kept = [] if self._rows is None else [self._rows.filter(pc.invert(pc.is_in(self._rows[KEY], newest[KEY])))]
-        self._rows = concat([*kept, newest.filter(pc.invert(newest[TOMBSTONE]))])
-        if self._rows[KEY].num_chunks > 8 + math.isqrt(self._rows.num_rows) // 16:
-            self._rows = self._rows.combine_chunks()
+    def _apply(self, partition: int, rows: pa.Table) -> None:
+        parts = [last_of_each_key(rows, rows[KEY])]
+        if (known := self._records) is not None:
+            has_key = pc.is_in(known[KEY], parts[0][KEY])
+            is_replaced = pc.and_(has_key, pc.equal(known[PARTITION], partition))
+            self._has_moved_keys |= bool(pc.any(pc.xor(has_key, is_replaced)).as_py())
+            parts.insert(0, known.filter(pc.invert(is_replaced)))
+        self._records, self._rows = concat(parts), None
+        if self._records[KEY].num_chunks > 8 + math.isqrt(self._records.num_rows) // 16:
+            self._records = self._records.combine_chunks()

@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     from strandline._pipelines.windows import Call
 
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
+_NULLABLE = {
+    pa.type_for_alias(name.lower()): name for bits in (8, 16, 32, 64) for name in (f"Int{bits}", f"UInt{bits}")
+}
+_NULLABLE[pa.bool_()] = "boolean"
 
 
 def visible(table: pa.Table) -> pa.Table:
@@ -34,7 +38,11 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     if kind == "pyarrow":
         return table
     if kind == "pandas":
-        return table.to_pandas()
+        # Otherwise one null would make floats of a column's integers, in some calls only.
+        dtype = needs("pandas", "a pipeline on pandas frames").api.types.pandas_dtype
+        return table.to_pandas(
+            types_mapper=lambda it: dtype(_NULLABLE[it]) if it in _NULLABLE else None, integer_object_nulls=True
+        )
     frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
 
@@ -143,7 +151,13 @@ class Query:
             self._connection.execute("SET TimeZone = 'UTC'")
         for name, table in inputs.items():
             self._connection.register(name, table)
-        return pa.table(self._connection.sql(self.spec.query))
+        result = self._connection.sql(self.spec.query)
+        table = pa.table(result)
+        if self.spec.value_format != "protobuf":
+            return table
+        # The sum of integers has 128 bits, which Protobuf lacks.
+        kinds = zip(table.schema, map(str, result.types), strict=True)
+        return table.cast(pa.schema(it.with_type(pa.int64()) if kind == "HUGEINT" else it for it, kind in kinds))
 
     def _sorted(self, table: pa.Table) -> pa.Table:
         """Sort a result by its times, so that a pipeline that reads it rejects nothing."""

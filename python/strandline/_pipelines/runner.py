@@ -26,6 +26,8 @@ LOG = logging.getLogger("strandline")
 # How often to look for records, the least time between two commits, and the pause after a failure, in seconds.
 POLL, STEP, RETRY = 0.02, 0.1, 0.5
 Key = tuple[str, int]
+# The second one follows a week without a transaction, after which the brokers forget the transactional id.
+_NEED_NEW_PRODUCER = (errors.TransactionAbortableError, errors.InvalidProducerIdMappingError)
 
 
 class _Stopped(Exception):
@@ -79,7 +81,7 @@ class Runner:
                 except (errors.ProducerFencedError, errors.InvalidProducerEpochError) as error:
                     raise elsewhere from error
                 except errors.KafkaError as error:
-                    may_pass = error.retriable or isinstance(error, errors.TransactionAbortableError)
+                    may_pass = error.retriable or isinstance(error, _NEED_NEW_PRODUCER)
                     if not has_started or not may_pass:
                         raise
                     if isinstance(error, errors.UnknownTopicOrPartitionError):
@@ -186,8 +188,8 @@ class Steps:
         return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
 
     def _awaits_empty_lane(self, ends: dict[Key, int]) -> bool:
-        """Return whether windows wait only until a partition without rows counts as idle."""
-        empty = [key for key, lane in self.windows.lanes.items() if lane.latest == NEVER]
+        """Return whether windows wait only until a partition without new rows counts as idle."""
+        empty = self.windows.waits_for()
         is_waiting = bool(empty) and all(self.windows.lanes[key].next >= ends[key] for key in empty)
         return self.spec.window is not None and self.spec.idle is not None and is_waiting and self.windows.has_open_rows
 
@@ -290,7 +292,8 @@ class Steps:
         offsets: dict[tuple[str, int], int] = {}
         for (name, partition), lane in self.windows.lanes.items():
             key = (self.spec.rows[name].topic, partition)
-            offsets[key] = min(lane.next, offsets.get(key, lane.next))
+            read_to = max(lane.next, lane.judged)
+            offsets[key] = min(read_to, offsets.get(key, read_to))
         self.committed_at = time.monotonic()
         self.store.commit(results, rejected, state, offsets)
         status = self.runner.status

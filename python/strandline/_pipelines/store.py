@@ -33,6 +33,8 @@ FORMAT = 1
 MARKERS = 0.002
 # The longest wait for them at the end of a run, in seconds.
 SETTLING = 10.0
+# The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
+LARGE = 128 << 10
 # Small segments, because only closed ones are compacted.
 _STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
 # The errors of a record that are not about its row.
@@ -45,7 +47,18 @@ def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
     row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
     columns = {"input": pa.repeat(name, rows.num_rows), "topic": pa.repeat(topic, rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
-    return pa.table(columns | ({"row": row.to_struct_array()} if row.num_columns else {}))
+    if row.num_columns:
+        is_large = pa.array(_large(row), pa.bool_())
+        parts = [column.combine_chunks() for column in row.columns]
+        columns["row"] = pa.StructArray.from_arrays(parts, row.column_names, mask=is_large)
+    return pa.table(columns)
+
+
+def _large(rows: pa.Table) -> list[bool]:
+    """Return for each row whether a record may be too small for its JSON."""
+    if rows.num_rows <= 1 or rows.nbytes <= LARGE:
+        return [rows.nbytes > LARGE] * rows.num_rows
+    return _large(rows[: rows.num_rows // 2]) + _large(rows[rows.num_rows // 2 :])
 
 
 def last_state(spec: Spec, client: Any) -> dict[str, Any] | None:
@@ -73,6 +86,7 @@ class Store:
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._written: dict[str, dict[int, int]] = {}
         self.create(spec.state_topic, partitions=1, config=_STATE_CONFIGS)
+        self._check_state_topic()
         self._producer = client.producer(transactional_id=spec.name, linger_ms=0)
         self._group = client.consumer(group_id=spec.name, enable_auto_commit=False)
         try:
@@ -81,6 +95,14 @@ class Store:
         except BaseException:
             self.close()
             raise
+
+    def _check_state_topic(self) -> None:
+        """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
+        with suppress(errors.TopicAuthorizationFailedError):
+            policy = self.client.topic(self.spec.state_topic).configs()["cleanup.policy"].value
+            if policy != "compact":
+                sentence = f"cleanup.policy of topic {self.spec.state_topic} is {policy}: it must be compact"
+                raise PipelineError(f"{sentence}, because pipeline {self.spec.name!r} keeps its state there")
 
     def close(self) -> None:
         """Close its clients."""

@@ -46,6 +46,8 @@ class Lane:
     held: list[pa.Table] = field(default_factory=list)
     # The rows before this offset were judged before a restart.
     judged: int = 0
+    # How many of those were held then, until they are all read again.
+    expected: int | None = None
     # How many rows were read since it is ahead of the slowest lane.
     lead: int = 0
 
@@ -61,13 +63,22 @@ class Lane:
             (self.next, self.clock) if first is None else (first[OFFSET][0].as_py(), first[CLOCK][0].as_py())
         )
         self.moves = [move for move in self.moves if move[0] <= oldest][-1:] + [m for m in self.moves if m[0] > oldest]
-        return {"next": max(self.next, self.judged), "oldest": oldest, "clock": clock, "moves": self.moves}
+        held = sum(table.num_rows for table in self.held) if self.expected is None else self.expected
+        return {
+            "next": max(self.next, self.judged),
+            "oldest": oldest,
+            "clock": clock,
+            "moves": self.moves,
+            "held": held,
+        }
 
     @classmethod
     def restored(cls, state: dict[str, Any]) -> Lane:
         """Return the lane at its oldest needed row."""
         moves = [(offset, clock) for offset, clock in state["moves"]]
-        return cls(next=state["oldest"], clock=state["clock"], moves=moves, judged=state["next"])
+        return cls(
+            next=state["oldest"], clock=state["clock"], moves=moves, judged=state["next"], expected=state["held"]
+        )
 
 
 @dataclass
@@ -209,6 +220,7 @@ class Windows:
         """Close what can be closed, and yield the calls for it."""
         if self.is_recovering:
             return
+        self._check_recovered()
         if (size := self.spec.window) is None:
             call = Call(self._rows(lambda _rows, table: table))
             for lane in self.lanes.values():
@@ -225,6 +237,30 @@ class Windows:
             self._forget(stop)
             if found is not None:
                 yield found
+
+    def _check_recovered(self) -> None:
+        """Stop if a restart has found other rows in the open windows than were there."""
+        recovered = {key: lane for key, lane in self.lanes.items() if lane.expected is not None}
+        if recovered and self.closed is not None:
+            self._forget(self.closed)
+        for (name, partition), lane in recovered.items():
+            found = sum(pc.sum(pc.less(table[OFFSET], lane.judged)).as_py() for table in lane.held)
+            if found != lane.expected:
+                raise self.spec.needs_reset(
+                    f"its open windows had {lane.expected} rows of {self.spec.rows[name].topic}-{partition}, and have "
+                    f"{found} after compaction or with this schema (the earlier schema still works)"
+                )
+            lane.expected = None
+
+    def waits_for(self) -> list[tuple[str, int]]:
+        """Return the lanes that have got no rows in this run, and whose frontier is behind those of the others."""
+        size = self.spec.window or 1
+        silent = [key for key, lane in self.lanes.items() if lane.clock == NEVER or lane.next <= lane.judged]
+        frontiers = {key: (lane.latest - self.spec.lateness) // size for key, lane in self.lanes.items()}
+        least = min((frontier for key, frontier in frontiers.items() if key not in silent), default=None)
+        return [
+            key for key in silent if self.lanes[key].latest == NEVER or (least is not None and frontiers[key] < least)
+        ]
 
     def span(self) -> tuple[int, int]:
         """Return the start of the first window with a held row, and the end of the last one."""
