@@ -41,7 +41,7 @@ JOBS ?= 3
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/python -m pytest --durations 20 tests/python tests/peers
 SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' --numprocesses $(JOBS) --dist loadfile
 
-.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels macos peers engines kcat franz-go chromium fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels macos peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -138,7 +138,7 @@ wheels: $(CROSS) ## build the wheels for Linux on x86-64 and ARM64 that work wit
 macos: $(CROSS) ## check that all code compiles for macOS
 	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
 
-peers: kcat franz-go ## install the programs that the broker is compared with
+peers: kcat franz-go kerberos ## install the programs that the broker is compared with
 	@if ! command -v java >/dev/null || ! command -v mvn >/dev/null; then \
 	  echo "peers: no java and mvn here, so Apache Kafka is left out"; \
 	else $(MAKE) --no-print-directory $(CLASSES); fi
@@ -158,6 +158,17 @@ kcat:
 	elif command -v apt-get >/dev/null && [ "$$(id -u)" = 0 ]; then \
 	  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq kcat >/dev/null; \
 	else echo "peers: no kcat here (Debian: apt-get install kcat), so it is left out"; fi
+
+# The programs of a realm, and what kcat needs to log in to it.
+kerberos: $(BUILDER)
+	@if [ -x $(VENV)/.krb5/sbin/krb5kdc ] || command -v krb5kdc >/dev/null; then :; \
+	elif command -v micromamba >/dev/null; then \
+	  micromamba create -q -y -p $(VENV)/.krb5 -c conda-forge krb5 >/dev/null; \
+	else echo "peers: no krb5kdc and no micromamba here, so Kerberos is not tested"; fi
+	@if compgen -G '/usr/lib*/sasl2/libgssapiv2.so*' >/dev/null || compgen -G '/usr/lib/*/sasl2/libgssapiv2.so*' >/dev/null; then :; \
+	elif command -v apt-get >/dev/null && [ "$$(id -u)" = 0 ]; then \
+	  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq libsasl2-modules-gssapi-mit >/dev/null; \
+	else echo "peers: kcat has no Kerberos here (Debian: apt-get install libsasl2-modules-gssapi-mit), so that is left out"; fi
 
 # Without Go, conda-forge's is installed beside the other programs.
 franz-go: .peers/franz-go

@@ -50,7 +50,8 @@
 //! All I/O goes through three small traits, which the code that starts a broker provides:
 //! [`common::clock::Clock`] (the current time and every timer), [`common::transport::Transport`] (listen, connect) and
 //! the log's `FileSystem` (files, maps, sync). No module reads the system clock, sleeps, or opens a socket or a file
-//! directly, except that `security/files.rs` reads certificates and keys.
+//! directly, except that `security/files.rs` reads certificates and keys, and that the system's Kerberos library does its
+//! own I/O.
 //!
 //! ## Where to make a change
 //!

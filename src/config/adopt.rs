@@ -45,7 +45,7 @@ const REGISTRY: &str = "they are for serializers with a schema registry";
 const SERIALIZERS: &str = "keys and values are bytes here";
 const PLUGINS: &str = "they name code that is not loaded here";
 const TUNING: &str = "they adjust parts of another client";
-const KERBEROS: &str = "they are for Kerberos, which is not supported";
+const KERBEROS: &str = "they are for brokers, or for the Kerberos binding of another client";
 const STREAMS: &str = "they are for Kafka Streams, Connect or a framework";
 
 /// The settings of other programs, with the reason why they have no effect. A name that ends with a dot means all
@@ -129,7 +129,7 @@ const FOREIGN: &[(&str, &[&str])] = &[
             "legacy.iterator",
         ],
     ),
-    (KERBEROS, &["sasl.kerberos."]),
+    (KERBEROS, &["sasl.kerberos.name", "sasl.kerberos.principal.to.local.rules"]),
     (
         STREAMS,
         &[

@@ -53,7 +53,7 @@ keys! {
     /// How a bootstrap name with several addresses is used.
     CLIENT_DNS_LOOKUP: Text = "client.dns.lookup", ("use_all_dns_ips"),
         OneOf(&["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"]), Medium,
-        NoEffect("each address of a name is tried, and only Kerberos needs canonical names");
+        NoEffect("each address of a name is tried, and krb5.conf decides about canonical names for Kerberos");
     /// Whether a client that can reach no broker starts again from the bootstrap servers.
     METADATA_RECOVERY_STRATEGY: Text = "metadata.recovery.strategy", ("rebootstrap"), OneOfIgnoringCase(&["REBOOTSTRAP", "NONE"]), Low,
         BOOTSTRAPS;

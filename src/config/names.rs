@@ -56,6 +56,11 @@ names! {
         "sasl.oauthbearer.client.credentials.client.secret", "sasl.oauthbearer.client.secret", "";
     "scope there": "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "sasl.oauthbearer.scope", "";
     "extensions": "sasl.oauthbearer.extensions", "extension_NAME in sasl.jaas.config", "sasl.oauthbearer.extensions", "";
+    "Kerberos service": "sasl.kerberos.service.name", "sasl.kerberos.service.name", "sasl.kerberos.service.name",
+        "sasl_kerberos_service_name";
+    "host in its principal": "sasl.kerberos.domain.name", "", "", "sasl_kerberos_domain_name";
+    "keytab": "sasl.kerberos.keytab", "keyTab in sasl.jaas.config", "sasl.kerberos.keytab", "";
+    "own principal": "sasl.kerberos.principal", "principal in sasl.jaas.config", "sasl.kerberos.principal", "";
 }
 
 /// The Python arguments with dots for underscores: a keyword argument is looked up in this form.

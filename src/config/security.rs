@@ -22,11 +22,8 @@ const RENEWED: Support = NoEffect("a token is replaced by the next login after 8
 /// The reason for keys about retries at the token endpoint.
 const RETRIED: Support = NoEffect("a failed login is repeated after reconnect.backoff.ms");
 
-/// The reason for keys of Kerberos.
-const NO_KERBEROS: Support = NoEffect("Kerberos is not supported");
-
-/// The reason for the keys of Kerberos, which is refused as the mechanism.
-const KERBEROS: &str = "Kerberos is not supported";
+/// The reason for keys about when Kerberos tickets are replaced.
+const TICKETS: Support = NoEffect("each login takes a valid ticket from the keytab or the ticket cache");
 /// The reason for keys that restrict changed certificates.
 const CHANGES: Support = NoEffect("a changed certificate is always accepted");
 
@@ -118,8 +115,7 @@ keys! {
     /// The keys of TLS and SASL of every client.
     Client CLIENT_TABLE;
 
-    /// The mechanism of the login: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER. Kafka's default is Kerberos, which
-    /// is not supported.
+    /// The mechanism of the login: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
     SASL_MECHANISM: Text = "sasl.mechanism", ("GSSAPI"), Any, Medium, Honoured;
     /// The user, for PLAIN and SCRAM (librdkafka's key).
     SASL_USERNAME: Option<Text> = "sasl.username", (null), Any, Medium, Honoured;
@@ -151,6 +147,23 @@ keys! {
     /// How long connecting to the token endpoint may take.
     SASL_LOGIN_CONNECT_TIMEOUT_MS: Option<IntMs> = "sasl.login.connect.timeout.ms", (null), Any, Low,
         NoEffect("sasl.login.read.timeout.ms limits the whole request");
+
+    /// The first part of the brokers' Kerberos principal; `kafka` if it is not set.
+    SASL_KERBEROS_SERVICE_NAME: Option<Text> = "sasl.kerberos.service.name", (null), Any, Medium, Honoured;
+    /// The keytab with which the client gets Kerberos tickets. Without it the ticket cache is used (librdkafka's key).
+    SASL_KERBEROS_KEYTAB: Option<Text> = "sasl.kerberos.keytab", (null), Any, Medium, Honoured;
+    /// The client's Kerberos principal; by default the first one of the keytab or the ticket cache (librdkafka's key).
+    SASL_KERBEROS_PRINCIPAL: Option<Text> = "sasl.kerberos.principal", (null), Any, Medium, Honoured;
+    /// The host in the Kerberos principal of all brokers; by default each broker's own (kafka-python's key).
+    SASL_KERBEROS_DOMAIN_NAME: Option<Text> = "sasl.kerberos.domain.name", (null), Any, Low, Honoured;
+    /// The program that gets Kerberos tickets.
+    SASL_KERBEROS_KINIT_CMD: Text = "sasl.kerberos.kinit.cmd", ("/usr/bin/kinit"), Any, Low, TICKETS;
+    /// The shortest time between two Kerberos logins.
+    SASL_KERBEROS_MIN_TIME_BEFORE_RELOGIN: Long = "sasl.kerberos.min.time.before.relogin", (60_000), Any, Low, TICKETS;
+    /// The random part of the time after which a Kerberos ticket is renewed.
+    SASL_KERBEROS_TICKET_RENEW_JITTER: Double = "sasl.kerberos.ticket.renew.jitter", (0.05), Any, Low, TICKETS;
+    /// The part of its lifetime after which a Kerberos ticket is renewed.
+    SASL_KERBEROS_TICKET_RENEW_WINDOW_FACTOR: Double = "sasl.kerberos.ticket.renew.window.factor", (0.8), Any, Low, TICKETS;
 
     /// The file with the certificates to trust: PEM, PKCS12 or JKS. Without it the system's certificates are trusted.
     SSL_TRUSTSTORE_LOCATION: Option<Text> = "ssl.truststore.location", (null), Any, High, Honoured;
@@ -241,16 +254,6 @@ not_yet! {
 
     /// A Java class that provides the user and the password of a login.
     "sasl.client.callback.handler.class" Class (null);
-    /// The path of kinit, which gets Kerberos tickets.
-    "sasl.kerberos.kinit.cmd" Text ("/usr/bin/kinit") => KERBEROS;
-    /// The shortest time between two renewals of a Kerberos ticket.
-    "sasl.kerberos.min.time.before.relogin" Long (60_000) => KERBEROS;
-    /// The Kerberos name of the brokers.
-    "sasl.kerberos.service.name" Text (null) => KERBEROS;
-    /// The random part of the time until a Kerberos ticket is renewed.
-    "sasl.kerberos.ticket.renew.jitter" Double (0.05) => KERBEROS;
-    /// The part of its lifetime after which a Kerberos ticket is renewed.
-    "sasl.kerberos.ticket.renew.window.factor" Double (0.8) => KERBEROS;
     /// A Java class that logs in.
     "sasl.login.class" Class (null);
     /// The signature algorithm of the assertion with which a client gets tokens.
@@ -287,8 +290,7 @@ keys! {
     /// The keys of TLS and SASL that only brokers have.
     Broker BROKER_TABLE;
 
-    /// The mechanisms that a listener offers: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER. Kafka's default is
-    /// Kerberos, which is not supported.
+    /// The mechanisms that a listener offers: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, and GSSAPI for Kerberos.
     SASL_ENABLED_MECHANISMS: List = "sasl.enabled.mechanisms", ("GSSAPI"), Any, Medium, Honoured;
     /// The mechanism by which this broker logs in to other brokers.
     SASL_MECHANISM_INTER_BROKER_PROTOCOL: Text = "sasl.mechanism.inter.broker.protocol", ("GSSAPI"), Any, Medium, Honoured;
@@ -325,21 +327,9 @@ keys! {
     /// How often expired delegation tokens are deleted. They are refused as soon as they have expired.
     DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS: Ms = "delegation.token.expiry.check.interval.ms", (HOUR), AtLeast(1), Low,
         Honoured;
-    /// The program that gets Kerberos tickets.
-    SASL_KERBEROS_KINIT_CMD: Text = "sasl.kerberos.kinit.cmd", ("/usr/bin/kinit"), Any, Low, NO_KERBEROS, PerBroker;
-    /// The shortest time between two Kerberos logins.
-    SASL_KERBEROS_MIN_TIME_BEFORE_RELOGIN: Long = "sasl.kerberos.min.time.before.relogin", (60_000), Any, Low, NO_KERBEROS,
-        PerBroker;
-    /// How a Kerberos principal becomes a user.
-    SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES: List = "sasl.kerberos.principal.to.local.rules", ("DEFAULT"), Any, Low,
-        NO_KERBEROS, PerBroker;
-    /// The Kerberos principal of the brokers.
-    SASL_KERBEROS_SERVICE_NAME: Option<Text> = "sasl.kerberos.service.name", (null), Any, Low, NO_KERBEROS, PerBroker;
-    /// The random part of the time after which a Kerberos ticket is renewed.
-    SASL_KERBEROS_TICKET_RENEW_JITTER: Double = "sasl.kerberos.ticket.renew.jitter", (0.05), Any, Low, NO_KERBEROS, PerBroker;
-    /// The part of its lifetime after which a Kerberos ticket is renewed.
-    SASL_KERBEROS_TICKET_RENEW_WINDOW_FACTOR: Double = "sasl.kerberos.ticket.renew.window.factor", (0.8), Any, Low,
-        NO_KERBEROS, PerBroker;
+    /// How a Kerberos principal becomes a user: `DEFAULT`, and rules such as `RULE:[2:$1@$0]s/@REALM//`.
+    SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES: List = "sasl.kerberos.principal.to.local.rules", ("DEFAULT"), Any, Medium,
+        Honoured;
 }
 
 /// Declares the keys of a broker that have the same name, type and default as those of clients. A key may have a support
@@ -359,6 +349,11 @@ macro_rules! shared {
 
 shared! {
     SASL_JAAS_CONFIG;
+    SASL_KERBEROS_KINIT_CMD, PerBroker;
+    SASL_KERBEROS_MIN_TIME_BEFORE_RELOGIN, PerBroker;
+    SASL_KERBEROS_SERVICE_NAME;
+    SASL_KERBEROS_TICKET_RENEW_JITTER, PerBroker;
+    SASL_KERBEROS_TICKET_RENEW_WINDOW_FACTOR, PerBroker;
     SASL_LOGIN_CALLBACK_HANDLER_CLASS;
     SASL_LOGIN_CONNECT_TIMEOUT_MS;
     SASL_LOGIN_READ_TIMEOUT_MS;

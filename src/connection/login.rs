@@ -102,19 +102,20 @@ impl Connection {
             ErrorCode::ILLEGAL_SASL_STATE => return Err(refused(handshake.error_code, no_login)),
             code => return Err(ClientError::kafka(code, context)),
         }
-        let (mut exchange, mut message) =
-            login.begin(&self.connector.transport, &self.connector.clock).await.map_err(|error| {
-                match error.retriable {
-                    true => ClientError::disconnected(self.address(), error.sentence),
-                    false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
-                }
+        let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
+        let (mut exchange, mut message) = login
+            .begin(host, &self.connector.transport, &self.connector.clock)
+            .await
+            .map_err(|error| match error.retriable {
+                true => ClientError::disconnected(self.address(), error.sentence),
+                false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
             })?;
         loop {
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
             let response = self.ask_login(&request, version).await?;
             if response.error_code != ErrorCode::NONE {
-                let message = response.error_message.as_deref();
-                return Err(ClientError::with_message(response.error_code, context, message));
+                let message = exchange.explain(response.error_message.as_deref());
+                return Err(ClientError::with_message(response.error_code, context, message.as_deref()));
             }
             let next = exchange.next(&response.auth_bytes);
             match next.map_err(|error| refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {

@@ -41,7 +41,7 @@ pub fn log_in(logins: &Arc<Logins>, header: &str, users: &dyn Credentials, wall:
             Mechanism::Plain => None,
             Mechanism::ScramSha256 => Some(scram::Hash::Sha256),
             Mechanism::ScramSha512 => Some(scram::Hash::Sha512),
-            Mechanism::OauthBearer => continue,
+            Mechanism::OauthBearer | Mechanism::Gssapi => continue,
         };
         let logged_in = match hash {
             None => exchange(logins, *mechanism, users, wall, format!("\0{user}\0{password}").into_bytes(), |_| None),
@@ -120,6 +120,7 @@ mod tests {
                 passwords: Passwords::of(&module),
                 scram: Passwords::of(&module),
                 issuer: None,
+                kerberos: None,
                 max_sessions: BTreeMap::new(),
                 delay: Duration::ZERO,
                 largest_message: 100,

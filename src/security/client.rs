@@ -12,6 +12,7 @@ use strandline_config::security::{self as key, SecurityKeys};
 
 use super::http::Url;
 use super::jaas::{self, LoginModule};
+use super::kerberos::Initiator;
 use super::sasl::{Exchange, Mechanism, oauthbearer, plain, scram};
 use super::tls::{TlsClient, TlsSettings};
 use super::token::{Endpoint, TokenError, TokenSource, Tokens, Unsigned};
@@ -60,6 +61,7 @@ pub struct Login {
 enum Credentials {
     Password { user: String, password: Secret, is_token: bool },
     Tokens { tokens: Tokens, extensions: Vec<(String, String)> },
+    Kerberos(Arc<Initiator>),
 }
 
 impl Login {
@@ -79,6 +81,7 @@ impl Login {
                 }),
                 extensions: extensions(keys, module.as_ref()),
             },
+            Mechanism::Gssapi => kerberos(keys, module.as_ref())?,
             _ => password(mechanism, keys, module.as_ref())?,
         };
         Ok(Login { mechanism, credentials })
@@ -89,15 +92,17 @@ impl Login {
         match &self.credentials {
             Credentials::Password { user, .. } => Some(user),
             Credentials::Tokens { .. } => None,
+            Credentials::Kerberos(initiator) => initiator.principal(),
         }
     }
 
-    /// Begins an exchange, and returns its first message.
+    /// Begins an exchange with the broker on `host`, and returns its first message.
     ///
     /// # Errors
-    /// There is no token.
+    /// There is no token, or no ticket.
     pub async fn begin(
         &self,
+        host: &str,
         transport: &SharedTransport,
         clock: &SharedClock,
     ) -> Result<(Exchange, Vec<u8>), TokenError> {
@@ -106,6 +111,10 @@ impl Login {
                 let token = tokens.current(transport, clock).await?;
                 let first = oauthbearer::Client::first(&token.value, extensions);
                 Ok((Exchange::OauthBearer(oauthbearer::Client::default()), first))
+            }
+            Credentials::Kerberos(initiator) => {
+                let (client, first) = initiator.begin(host).await?;
+                Ok((Exchange::Kerberos(Box::new(client)), first))
             }
             Credentials::Password { user, password, is_token } => {
                 let hash = match self.mechanism {
@@ -126,11 +135,21 @@ impl Login {
 fn unknown(name: &str) -> SetupError {
     let known = Mechanism::ALL.map(Mechanism::name).join(", ");
     let hint = match name {
-        "GSSAPI" => "Kerberos is not supported, and is Kafka's default",
         "AWS_MSK_IAM" => "use OAUTHBEARER with a token of the package aws-msk-iam-sasl-signer-python",
         _ => "it is not supported",
     };
     SetupError(format!("sasl.mechanism is {name}: {hint}; it must be one of {known}"))
+}
+
+fn kerberos(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Credentials, SetupError> {
+    let has_password = keys.client_only(key::SASL_PASSWORD).is_some()
+        || module.is_some_and(|module| module.option("password").is_some());
+    if has_password {
+        let sentence = "sasl.mechanism is GSSAPI, which is Kafka's default, and Kerberos takes no password: set \
+                        sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, or leave out the password";
+        return Err(SetupError(sentence.to_owned()));
+    }
+    Ok(Credentials::Kerberos(Arc::new(Initiator::of(keys, module)?)))
 }
 
 fn password(

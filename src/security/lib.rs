@@ -12,6 +12,7 @@
 //! | `ending` | the end of a TLS stream |
 //! | [`problem`] | a failed handshake as a sentence that says what to change |
 //! | [`sasl`] | the mechanisms as state machines, both sides: bytes in, bytes out |
+//! | [`kerberos`] | the mechanism GSSAPI, by the system's library |
 //! | [`delegation`] | delegation tokens: their HMACs and passwords |
 //! | [`jaas`] | the text of `sasl.jaas.config` |
 //! | [`token`] | tokens for OAUTHBEARER, from the program or from a token endpoint ([`http`]) |
@@ -39,6 +40,7 @@ mod issuer;
 pub mod jaas;
 pub mod jks;
 pub mod jwt;
+pub mod kerberos;
 pub mod listener;
 pub mod names;
 pub mod nodes;

@@ -19,6 +19,7 @@ use super::SetupError;
 use super::ending::Ending;
 use super::issuer::Issuer;
 use super::jaas;
+use super::kerberos::Acceptor;
 use super::names::{MappingRules, subject};
 use super::renewed::Renewed;
 use super::sasl::Mechanism;
@@ -161,6 +162,8 @@ pub struct Logins {
     pub scram: Passwords,
     /// The issuer of tokens, for OAUTHBEARER.
     pub issuer: Option<Arc<Issuer>>,
+    /// The keytab and the rules, for GSSAPI.
+    pub kerberos: Option<Acceptor>,
     /// `connections.max.reauth.ms` of each mechanism whose sessions have an end.
     pub max_sessions: BTreeMap<Mechanism, Duration>,
     /// `connection.failed.authentication.delay.ms`
@@ -175,12 +178,7 @@ impl Logins {
         let known = Mechanism::ALL.map(Mechanism::name).join(", ");
         let mechanism = |name: &String| {
             Mechanism::named(name).ok_or_else(|| {
-                let hint = if name == "GSSAPI" {
-                    "Kerberos is not supported, and is Kafka's default"
-                } else {
-                    "it is unknown"
-                };
-                SetupError(format!("sasl.enabled.mechanisms has {name}: {hint}; it must have some of {known}"))
+                SetupError(format!("sasl.enabled.mechanisms has {name}: it is unknown; it must have some of {known}"))
             })
         };
         let mechanisms = names.iter().map(mechanism).collect::<Result<Vec<_>, _>>()?;
@@ -191,6 +189,7 @@ impl Logins {
             passwords: Passwords::default(),
             scram: Passwords::default(),
             issuer: None,
+            kerberos: None,
             max_sessions: mechanisms
                 .iter()
                 .filter_map(|mechanism| {
@@ -222,6 +221,9 @@ impl Logins {
         }
         if logins.mechanisms.contains(&Mechanism::OauthBearer) {
             logins.issuer = Some(Arc::new(Issuer::of(&keys.of_mechanism(Mechanism::OauthBearer.name()))?));
+        }
+        if logins.mechanisms.contains(&Mechanism::Gssapi) {
+            logins.kerberos = Some(Acceptor::of(&keys.of_mechanism(Mechanism::Gssapi.name()))?);
         }
         Ok(logins)
     }

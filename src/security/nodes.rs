@@ -1,7 +1,7 @@
 //! How a node protects its connections to other nodes: as a client of their listeners.
 //!
-//! It logs in with the `username` and `password` in the JAAS text of its own listener. All nodes usually have the same
-//! settings, so [`review`] finds most mistakes before another node is there.
+//! It logs in with the `username` and `password` in the JAAS text of its own listener, or with the keytab there. All nodes
+//! usually have the same settings, so [`review`] finds most mistakes before another node is there.
 
 use std::sync::Arc;
 
@@ -40,6 +40,14 @@ fn to(values: &Values, name: &str, mechanism: &str) -> Result<Security, SetupErr
     }
     let named = |error| SetupError(format!("connections to other nodes by listener {name}: {error}"));
     let keys = SecurityKeys::of_listener(values, name).of_mechanism(mechanism);
+    let is_kerberos = protocol.has_login() && Mechanism::named(mechanism) == Some(Mechanism::Gssapi);
+    if is_kerberos && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none() {
+        return Err(named(SetupError(format!(
+            "their mechanism is GSSAPI, which is Kafka's default, and {} is not set: name a keytab there, or choose another \
+             mechanism with sasl.mechanism.inter.broker.protocol and sasl.mechanism.controller.protocol",
+            keys.name_of(key::SASL_JAAS_CONFIG)
+        ))));
+    }
     let tls = protocol.has_tls().then(|| TlsSettings::of(&keys)).transpose().map_err(named)?;
     let login = protocol.has_login().then(|| Login::of(mechanism, &keys, None)).transpose().map_err(named)?;
     Ok(Security { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })

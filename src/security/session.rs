@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
 use super::delegation::Delegated;
+use super::kerberos::Acceptor;
 use super::listener::Logins;
 use super::sasl::Mechanism;
 use super::sasl::scram::{Credential, Hash};
@@ -215,6 +216,10 @@ impl Accounts for Known<'_> {
         let issuer = self.logins.issuer.as_ref().ok_or("the listener has no issuer of tokens")?;
         issuer.check(token, now)
     }
+
+    fn kerberos(&self) -> Option<&Acceptor> {
+        self.logins.kerberos.as_ref()
+    }
 }
 
 #[cfg(test)]
@@ -264,6 +269,7 @@ mod tests {
             passwords: Passwords::of(&module),
             scram: Passwords::of(&module),
             issuer: None,
+            kerberos: None,
             max_sessions: max_session.into_iter().map(|most| (mechanism, most)).collect(),
             delay: Duration::ZERO,
             largest_message: 100,

@@ -38,7 +38,7 @@ pub(super) async fn records(admin: &Admin, image: &Image) -> Result<Vec<Metadata
             let mechanism = match mechanism {
                 Mechanism::ScramSha256 => 1,
                 Mechanism::ScramSha512 => 2,
-                Mechanism::Plain | Mechanism::OauthBearer => return None,
+                Mechanism::Plain | Mechanism::OauthBearer | Mechanism::Gssapi => return None,
             };
             let (salt, salted) = (rand::random::<[u8; 20]>().to_vec(), rand::random::<[u8; 32]>().to_vec());
             Some(ScramChange { user: user.clone(), mechanism, new: Some(NewScram { salt, salted, iterations }) })

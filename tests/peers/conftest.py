@@ -14,6 +14,7 @@ import pytest
 
 from support.brokers import Broker, Missing, start_kafka, start_strandline
 from support.compare import Stage, absent, present
+from support.realm import Realm, start_realm
 from support.seaweed import Seaweed, seaweed
 from support.secure import Keys, SecureBroker, make_keys, start_secure
 from support.three import KafkaCluster
@@ -92,17 +93,29 @@ def keys(folder: Path) -> Keys:
 
 
 @pytest.fixture(scope="session")
-def secure_kafka(folder: Path, keys: Keys) -> Iterator[SecureBroker]:
+def any_realm(folder: Path) -> Iterator[Realm | None]:
+    """A running Kerberos realm; `None` if its programs are not installed."""
+    try:
+        realm = start_realm(folder / "realm")
+    except Missing:
+        yield None
+        return
+    yield realm
+    realm.stop()
+
+
+@pytest.fixture(scope="session")
+def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Apache Kafka with TLS and logins."""
-    broker = present(lambda: start_secure(folder / "secure-kafka", keys))
+    broker = present(lambda: start_secure(folder / "secure-kafka", keys, realm=any_realm))
     yield broker
     broker.broker.stop()
 
 
 @pytest.fixture(scope="session")
-def secure_strandline(folder: Path, keys: Keys) -> Iterator[SecureBroker]:
+def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Our broker with the same configuration."""
-    broker = present(lambda: start_secure(folder / "secure-strandline", keys, is_kafka=False))
+    broker = present(lambda: start_secure(folder / "secure-strandline", keys, is_kafka=False, realm=any_realm))
     yield broker
     broker.broker.stop()
 

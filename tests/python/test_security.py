@@ -131,7 +131,7 @@ def test_keys_are_checked_where_they_are_given(tmp_path: Path) -> None:
             sl.connect("localhost:9", **config)
         return str(error.value)
 
-    assert "Kerberos is not supported" in sentence(security_protocol="SASL_SSL", sasl_username="a", sasl_password="b")
+    assert "Kerberos takes no password" in sentence(security_protocol="SASL_SSL", sasl_username="a", sasl_password="b")
     plain = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN"}
     assert "sasl.username is not set" in sentence(**plain)
     assert "sasl.password is not set" in sentence(**plain, sasl_plain_username="a")

@@ -78,7 +78,13 @@ const RESTRICTIONS: &[Restriction] = &[
 ];
 
 /// Where `unsafe` may be, each with its SAFETY line.
-const UNSAFE: &[&str] = &["src/log/fs", "src/common/buffer.rs", "src/protocol/primitives/string.rs", "src/python/"];
+const UNSAFE: &[&str] = &[
+    "src/log/fs",
+    "src/common/buffer.rs",
+    "src/protocol/primitives/string.rs",
+    "src/security/kerberos/library.rs",
+    "src/python/",
+];
 
 /// The modules and their layers, from the table in `src/lib.rs`.
 fn layers(lib: &str) -> BTreeMap<String, u32> {

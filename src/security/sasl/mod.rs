@@ -15,6 +15,8 @@ pub mod server;
 
 use std::fmt;
 
+use crate::kerberos;
+
 /// A mechanism that clients and brokers support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Mechanism {
@@ -26,12 +28,14 @@ pub enum Mechanism {
     ScramSha512,
     /// A token (RFC 7628).
     OauthBearer,
+    /// A Kerberos ticket (RFC 4752).
+    Gssapi,
 }
 
 impl Mechanism {
     /// All mechanisms.
-    pub const ALL: [Mechanism; 4] =
-        [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512, Mechanism::OauthBearer];
+    pub const ALL: [Mechanism; 5] =
+        [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512, Mechanism::OauthBearer, Mechanism::Gssapi];
 
     /// Returns its registered name.
     pub fn name(self) -> &'static str {
@@ -40,6 +44,7 @@ impl Mechanism {
             Mechanism::ScramSha256 => "SCRAM-SHA-256",
             Mechanism::ScramSha512 => "SCRAM-SHA-512",
             Mechanism::OauthBearer => "OAUTHBEARER",
+            Mechanism::Gssapi => "GSSAPI",
         }
     }
 
@@ -75,6 +80,8 @@ pub enum Exchange {
     Scram(Box<scram::Client>),
     /// OAUTHBEARER.
     OauthBearer(oauthbearer::Client),
+    /// GSSAPI.
+    Kerberos(Box<kerberos::Client>),
 }
 
 impl Exchange {
@@ -87,6 +94,15 @@ impl Exchange {
             Exchange::Plain => Ok(None),
             Exchange::Scram(client) => client.next(message),
             Exchange::OauthBearer(client) => Ok(client.next(message)),
+            Exchange::Kerberos(client) => client.next(message),
+        }
+    }
+
+    /// Returns the server's reason for a refusal, with what to check if the mechanism has usual causes.
+    pub fn explain(&self, reason: Option<&str>) -> Option<String> {
+        match (self, reason) {
+            (Exchange::Kerberos(client), Some(reason)) => Some(format!("{reason}: {}", client.advice())),
+            _ => reason.map(str::to_owned),
         }
     }
 }

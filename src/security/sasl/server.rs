@@ -10,6 +10,7 @@ use strandline_common::ids::Timestamp;
 use super::{Mechanism, oauthbearer, plain, scram};
 use crate::Secret;
 use crate::delegation::Delegated;
+use crate::kerberos::{self, Acceptor};
 
 /// The users that a listener knows.
 pub trait Accounts {
@@ -27,6 +28,11 @@ pub trait Accounts {
     /// # Errors
     /// Why the token is refused, for the broker's log.
     fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String>;
+
+    /// Returns the keytab and the rules for GSSAPI.
+    fn kerberos(&self) -> Option<&Acceptor> {
+        None
+    }
 }
 
 /// Returns whether two passwords are equal. The time does not depend on where they differ.
@@ -86,6 +92,8 @@ enum LoginState {
     Challenged(String, Option<Claimed>, Box<scram::Server>),
     /// OAUTHBEARER: why the token was refused; the client must confirm that it has read the refusal.
     TokenRefused(String),
+    /// GSSAPI, after the first message.
+    Kerberos(kerberos::Server),
 }
 
 /// The user that a client of SCRAM claims to be.
@@ -108,6 +116,7 @@ impl Exchange {
         let hash = match mechanism {
             Mechanism::Plain => return answer_plain(message, accounts),
             Mechanism::OauthBearer => return self.answer_token(message, accounts, now),
+            Mechanism::Gssapi => return self.answer_ticket(message, accounts),
             Mechanism::ScramSha256 => scram::Hash::Sha256,
             Mechanism::ScramSha512 => scram::Hash::Sha512,
         };
@@ -141,6 +150,19 @@ impl Exchange {
                 }
             },
         }
+    }
+
+    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn Accounts) -> Answer {
+        let Some(acceptor) = accounts.kerberos() else {
+            return Answer::refused(self.mechanism, "the listener has no keytab");
+        };
+        let mut server = match std::mem::replace(&mut self.state, LoginState::Start) {
+            LoginState::Kerberos(server) => server,
+            _ => kerberos::Server::default(),
+        };
+        let answer = server.respond(message, acceptor);
+        self.state = LoginState::Kerberos(server);
+        answer
     }
 
     fn answer_token(&mut self, message: &[u8], accounts: &dyn Accounts, now: Timestamp) -> Answer {
@@ -296,7 +318,8 @@ mod tests {
 
     #[test]
     fn the_right_secret_is_accepted_and_others_are_refused() {
-        for mechanism in Mechanism::ALL {
+        // Kerberos needs a realm, which the tests in Python have.
+        for mechanism in Mechanism::ALL.into_iter().filter(|mechanism| *mechanism != Mechanism::Gssapi) {
             let (right, expires) =
                 if mechanism == Mechanism::OauthBearer { ("good", Some(7)) } else { ("secret", None) };
             let accepted =

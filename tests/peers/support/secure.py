@@ -1,5 +1,6 @@
 """Brokers of both kinds with TLS and logins, and the keys that they and their clients need."""
 
+import os
 import re
 import subprocess
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from .brokers import (
     strandline_binary,
     wait_for_port,
 )
+from .realm import Realm
 
 # The password of every keystore here.
 STORE = "store-secret"
@@ -36,6 +38,11 @@ LISTENERS = {
     "SASL_PLAINTEXT": "SASL_PLAINTEXT",
     "SHORT": "SASL_PLAINTEXT",
 }
+
+# The listeners that exist if there is a realm. Sessions at the second one are short.
+KERBEROS_LISTENERS = {"KERBEROS": "SASL_PLAINTEXT", "RENEWING": "SASL_PLAINTEXT"}
+# The second rule has no simple name as its result, so it refuses.
+KERBEROS_RULES = "RULE:[2:$1@$0](etl@.*)s/@.*/-job/U,RULE:[1:$1@$0](stranger@.*),DEFAULT"
 
 
 def run(*command: str | Path) -> None:
@@ -104,14 +111,15 @@ def make_keys(folder: Path) -> Keys:
     return keys
 
 
-def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True) -> SecureBroker:
+def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Realm | None = None) -> SecureBroker:
     """Start a broker with all listeners, from the same file for both kinds.
 
     The user `app` has the password `secret`. The users `other` and `stranger` have the same, but only for PLAIN.
     """
     folder.mkdir(parents=True)
     server, other, trust = (keys.folder / f"{name}.pkcs12" for name in ("server", "other", "clients"))
-    ports = {name: free_port() for name in LISTENERS}
+    protocols = LISTENERS | (KERBEROS_LISTENERS if realm else {})
+    ports = {name: free_port() for name in protocols}
     controller, data_dir, log = free_port(), folder / "data", folder / "broker.log"
     listeners = [f"{name}://localhost:{port}" for name, port in ports.items()]
     plain = f'{LOGIN}.plain.PlainLoginModule required user_app="secret" user_other="secret" user_stranger="secret";'
@@ -123,7 +131,7 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True) -> SecureBr
         "listeners": ",".join([*listeners, f"CONTROLLER://127.0.0.1:{controller}"]),
         "controller.quorum.bootstrap.servers": f"127.0.0.1:{controller}",
         "listener.security.protocol.map": ",".join(
-            [f"{name}:{protocol}" for name, protocol in LISTENERS.items()] + ["CONTROLLER:PLAINTEXT"]
+            [f"{name}:{protocol}" for name, protocol in protocols.items()] + ["CONTROLLER:PLAINTEXT"]
         ),
         "inter.broker.listener.name": "PLAINTEXT",
         "log.dirs": str(data_dir),
@@ -151,15 +159,24 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True) -> SecureBr
         settings[f"listener.name.{listener}.scram-sha-512.sasl.jaas.config"] = scram
         settings[f"listener.name.{listener}.oauthbearer.sasl.jaas.config"] = token
         settings[f"listener.name.{listener}.oauthbearer.sasl.server.callback.handler.class"] = UNSIGNED
+    if realm:
+        settings["sasl.kerberos.service.name"] = "kafka"
+        settings["sasl.kerberos.principal.to.local.rules"] = KERBEROS_RULES
+        settings["listener.name.renewing.gssapi.connections.max.reauth.ms"] = "1500"
+        for listener in map(str.lower, KERBEROS_LISTENERS):
+            settings[f"listener.name.{listener}.sasl.enabled.mechanisms"] = "GSSAPI"
+            settings[f"listener.name.{listener}.gssapi.sasl.jaas.config"] = realm.jaas("kafka/localhost")
     config = folder / "server.properties"
     config.write_text(properties(settings))
     users = [part for kind in ("256", "512") for part in ("-S", f"SCRAM-SHA-{kind}=[name=app,password=secret]")]
     binary = str(strandline_binary())
     storage = java_command("kafka.tools.StorageTool") if is_kafka else [binary]
     run(*storage, "format", "--standalone", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", config, *users)
-    serve = [*java_command("kafka.Kafka", jvm=("-Xmx512M", *SHORT_JVM), log=log)] if is_kafka else [binary, "serve"]
+    jvm = ("-Xmx512M", *SHORT_JVM, *([realm.java_option] if realm else []))
+    environment = {**os.environ, **(realm.environment if realm else {})}
+    serve = [*java_command("kafka.Kafka", jvm=jvm, log=log)] if is_kafka else [binary, "serve"]
     with (log.with_suffix(".out") if is_kafka else log).open("ab") as output:
-        process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder)
+        process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder, env=environment)
     wait_for_port(ports["PLAINTEXT"], process, 60, log, host="localhost")
     name = "Apache Kafka" if is_kafka else "strandline"
     return SecureBroker(Broker(name, f"localhost:{ports['PLAINTEXT']}", data_dir, log, process), keys, ports)

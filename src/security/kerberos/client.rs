@@ -1,0 +1,212 @@
+//! The client's side of Kerberos: tickets from a keytab or a ticket cache, and its messages.
+//!
+//! Each login looks for tickets again, so a `kinit` takes effect at once. With a keytab the library gets tickets itself,
+//! and replaces them after half of their lifetime. They are kept in memory, apart from those of other clients.
+
+use std::ffi::{CStr, CString};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use strandline_config::security::{self as key, SecurityKeys};
+
+use super::library::{Context, Credential, Library, Name, Usage};
+use super::problem::{Problem, Reason};
+use super::{NO_LAYER, for_library, has_no_layer, keytab, keytab_of, option};
+use crate::SetupError;
+use crate::jaas::LoginModule;
+use crate::sasl::SaslError;
+use crate::token::TokenError;
+
+/// The service name if none is set, as in librdkafka and kafka-python.
+const SERVICE: &str = "kafka";
+
+/// The Kerberos settings of a client.
+#[derive(Debug)]
+pub struct Initiator {
+    service: String,
+    /// The host in the principal of all brokers, instead of each broker's own.
+    host: Option<String>,
+    principal: Option<String>,
+    tickets: Tickets,
+    /// Locked while tickets are fetched, so that many new connections cause one request to the KDC.
+    turn: Mutex<()>,
+}
+
+/// The source of a client's tickets.
+#[derive(Debug)]
+enum Tickets {
+    /// A ticket cache that `kinit` fills; `None` for the default one.
+    Cache(Option<CString>),
+    /// A keytab, and the client's own cache in memory.
+    Keytab { keytab: CString, cache: CString },
+}
+
+impl Initiator {
+    /// Reads the settings of librdkafka, and the options of Java's `Krb5LoginModule`.
+    pub(crate) fn of(keys: &SecurityKeys<'_>, module: Option<&LoginModule>) -> Result<Initiator, SetupError> {
+        let own = keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
+        let tickets = match own.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
+            Some((key, path)) => {
+                let cache = for_library(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
+                Tickets::Keytab { keytab: keytab(key, &path)?, cache }
+            }
+            None => {
+                let cache = option(module, "ticketCache");
+                Tickets::Cache(cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?)
+            }
+        };
+        let service = keys.get(key::SASL_KERBEROS_SERVICE_NAME).or_else(|| option(module, "serviceName"));
+        let service = service.unwrap_or_else(|| SERVICE.to_owned());
+        if service.is_empty() || service.contains(['/', '@']) {
+            return Err(SetupError(format!(
+                "sasl.kerberos.service.name is {service:?}: it must be the first part of the brokers' principal, such as \
+                 kafka for kafka/HOST@REALM"
+            )));
+        }
+        let principal = keys.client_only(key::SASL_KERBEROS_PRINCIPAL).or_else(|| option(module, "principal"));
+        let host = keys.client_only(key::SASL_KERBEROS_DOMAIN_NAME);
+        Ok(Initiator { service, host, principal, tickets, turn: Mutex::default() })
+    }
+
+    /// Returns the client's principal, if it is configured.
+    pub(crate) fn principal(&self) -> Option<&str> {
+        self.principal.as_deref()
+    }
+
+    /// Begins a login at the broker on `host`, and returns its first message.
+    pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(Client, Vec<u8>), TokenError> {
+        let (initiator, host) = (self.clone(), self.host.as_deref().unwrap_or(host).to_owned());
+        // The library waits for DNS and the KDC.
+        let beginning = tokio::task::spawn_blocking(move || {
+            let _turn = initiator.turn.lock();
+            let begun = match (initiator.first(&host), &initiator.tickets) {
+                // The library tries to replace tickets only every half minute.
+                (Err(Problem { reason: Reason::Expired, .. }), Tickets::Keytab { cache, .. }) => {
+                    Library::destroy_cache(cache);
+                    initiator.first(&host)
+                }
+                (begun, _) => begun,
+            };
+            begun.map_err(|problem| TokenError {
+                sentence: initiator.explain(&problem, &host),
+                retriable: problem.reason == Reason::Unreachable,
+            })
+        });
+        beginning.await.unwrap_or_else(|error| Err(TokenError { sentence: error.to_string(), retriable: true }))
+    }
+
+    fn first(&self, host: &str) -> Result<(Client, Vec<u8>), Problem> {
+        let library = Library::get()?;
+        let store: Vec<(&CStr, &CStr)> = match &self.tickets {
+            Tickets::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
+            Tickets::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
+        };
+        let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
+        let own = library.credential(name.as_ref(), Usage::Initiate, &store)?;
+        let (mut context, service) = (Context::new(library), library.service(&self.service, host)?);
+        let (token, is_proved) = context.initiate(&own, &service, &[])?;
+        let stage = if is_proved { Stage::Offer } else { Stage::Proof };
+        Ok((Client { context, own, service, target: format!("{}/{host}", self.service), stage }, token))
+    }
+
+    /// Returns a sentence that names a problem, and what to change.
+    fn explain(&self, Problem { reason, text }: &Problem, host: &str) -> String {
+        let principal = self.principal.as_deref().unwrap_or("the client's principal");
+        let (what, advice) = match (reason, &self.tickets) {
+            (Reason::NoCredential | Reason::WrongKey, Tickets::Keytab { keytab, .. }) => (
+                format!("the keytab {} has no valid key of {principal}", keytab.to_string_lossy()),
+                "compare it with `klist -k`, or export the keytab again",
+            ),
+            (Reason::NoCredential, Tickets::Cache(_)) => (
+                format!("there is no Kerberos ticket of {principal}"),
+                "run kinit, or set sasl.kerberos.keytab. For a login without Kerberos, set sasl.mechanism",
+            ),
+            (Reason::Expired, _) => (
+                "the Kerberos ticket has expired".to_owned(),
+                "run kinit again, or set sasl.kerberos.keytab, with which tickets are renewed",
+            ),
+            (Reason::Skew, _) => {
+                ("the clocks of this machine and the KDC differ too much".to_owned(), "synchronize both, as with NTP")
+            }
+            (Reason::UnknownClient, _) => {
+                (format!("the KDC does not know {principal}"), "check sasl.kerberos.principal and the keytab")
+            }
+            (Reason::UnknownService, _) => (
+                format!("the KDC does not know the service {}/{host}", self.service),
+                "connect by the host name that is in the broker's principal, not by an alias or an IP address, and check \
+                 sasl.kerberos.service.name",
+            ),
+            (Reason::Unreachable, _) => ("no KDC responds".to_owned(), "check the network, and kdc in krb5.conf"),
+            (Reason::UnknownRealm, _) => (
+                "the Kerberos realm is unknown".to_owned(),
+                "add it to krb5.conf, or set KRB5_CONFIG to the right file",
+            ),
+            (Reason::WrongKey | Reason::Other, _) => return text.clone(),
+        };
+        format!("{what} ({text}): {advice}")
+    }
+}
+
+impl Drop for Initiator {
+    fn drop(&mut self) {
+        if let Tickets::Keytab { cache, .. } = &self.tickets {
+            Library::destroy_cache(cache);
+        }
+    }
+}
+
+/// The message that a client expects next.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Proof,
+    Offer,
+    End,
+}
+
+/// The client's side of one login.
+#[derive(Debug)]
+pub struct Client {
+    context: Context,
+    own: Credential,
+    service: Name,
+    /// `SERVICE/HOST`
+    target: String,
+    stage: Stage,
+}
+
+impl Client {
+    /// Returns the answer to the broker's message; `None` if the login is complete.
+    pub(crate) fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
+        let answer = self.answer(message);
+        answer.map_err(|problem| SaslError(format!("the response of {} is refused: {}", self.target, problem.text)))
+    }
+
+    fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        match self.stage {
+            Stage::Proof => {
+                let (token, is_proved) = self.context.initiate(&self.own, &self.service, message)?;
+                if is_proved {
+                    self.stage = Stage::Offer;
+                }
+                Ok(Some(token))
+            }
+            Stage::Offer => {
+                if !has_no_layer(&self.context.open(message)?) {
+                    return Err(Problem::other("it requires a security layer, which Kafka's protocol lacks"));
+                }
+                self.stage = Stage::End;
+                self.context.wrap(&[NO_LAYER, 0, 0, 0]).map(Some)
+            }
+            Stage::End => Ok(None),
+        }
+    }
+
+    /// Returns the usual reasons for which a broker refuses a ticket. Apache Kafka sends none.
+    pub(crate) fn advice(&self) -> String {
+        format!(
+            "the broker's log has the details; its keytab needs the current key of {}, and its clock must agree with \
+             this machine's",
+            self.target
+        )
+    }
+}

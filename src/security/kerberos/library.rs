@@ -1,0 +1,423 @@
+//! The system's Kerberos library (GSS-API, RFC 2744), loaded at the first login.
+//!
+//! Each handle of the library has an owner here that releases it. The library stays loaded until the process ends.
+#![allow(unsafe_code)]
+
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ptr::{null, null_mut};
+use std::sync::OnceLock;
+
+use super::problem::Problem;
+
+/// The file of MIT Kerberos.
+const FILE: &str = "libgssapi_krb5.so.2";
+/// The environment variable that names another file.
+const VARIABLE: &str = "STRANDLINE_GSSAPI_LIBRARY";
+
+/// The object ids of Kerberos 5, and of the two forms of names (RFC 1964).
+const KERBEROS: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02";
+const PRINCIPAL: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02\x01";
+const SERVICE: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x01\x04";
+
+/// The flag for mutual authentication, and those for ordered messages with checksums.
+const MUTUAL: u32 = 2;
+const CHECKED: u32 = 8 | 32;
+/// The bits of a major status that mean an error, and the bit that requests another token.
+const ERROR: u32 = 0xffff_0000;
+const CONTINUE: u32 = 1;
+
+type Handle = *mut c_void;
+
+#[repr(C)]
+struct Buffer {
+    length: usize,
+    value: *const u8,
+}
+
+impl Buffer {
+    fn of(bytes: &[u8]) -> Buffer {
+        Buffer { length: bytes.len(), value: bytes.as_ptr() }
+    }
+
+    fn empty() -> Buffer {
+        Buffer { length: 0, value: null() }
+    }
+}
+
+#[repr(C)]
+struct Oid {
+    length: u32,
+    elements: *const u8,
+}
+
+impl Oid {
+    fn of(bytes: &'static [u8]) -> Oid {
+        Oid { length: bytes.len() as u32, elements: bytes.as_ptr() }
+    }
+}
+
+#[repr(C)]
+struct OidSet {
+    count: usize,
+    elements: *const Oid,
+}
+
+#[repr(C)]
+struct Pair {
+    key: *const c_char,
+    value: *const c_char,
+}
+
+#[repr(C)]
+struct Pairs {
+    count: u32,
+    elements: *const Pair,
+}
+
+/// Declares the functions of the library, with the signatures in `gssapi.h`, `gssapi_ext.h` and `krb5.h`.
+macro_rules! functions {
+    ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)+) => {
+        /// The loaded library.
+        #[derive(Debug)]
+        pub(super) struct Library {
+            // SAFETY: each call has its own line.
+            $($name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
+        }
+
+        impl Library {
+            fn of(file: Handle) -> Result<Library, String> {
+                Ok(Library {$(
+                    $name: {
+                        let address = symbol(file, stringify!($name))?;
+                        // SAFETY: the function with this name has this signature, and the library is never unloaded.
+                        unsafe { std::mem::transmute::<Handle, unsafe extern "C" fn($($argument),*) $(-> $result)?>(address) }
+                    },
+                )+})
+            }
+        }
+    };
+}
+
+functions! {
+    gss_import_name(*mut u32, *const Buffer, *const Oid, *mut Handle) -> u32;
+    gss_display_name(*mut u32, Handle, *mut Buffer, *mut Handle) -> u32;
+    gss_acquire_cred_from(*mut u32, Handle, u32, *const OidSet, c_int, *const Pairs, *mut Handle, *mut Handle, *mut u32) -> u32;
+    gss_init_sec_context(
+        *mut u32, Handle, *mut Handle, Handle, *const Oid, u32, u32, Handle, *const Buffer, *mut Handle, *mut Buffer,
+        *mut u32, *mut u32
+    ) -> u32;
+    gss_accept_sec_context(
+        *mut u32, *mut Handle, Handle, *const Buffer, Handle, *mut Handle, *mut Handle, *mut Buffer, *mut u32, *mut u32,
+        *mut Handle
+    ) -> u32;
+    gss_wrap(*mut u32, Handle, c_int, u32, *const Buffer, *mut c_int, *mut Buffer) -> u32;
+    gss_unwrap(*mut u32, Handle, *const Buffer, *mut Buffer, *mut c_int, *mut u32) -> u32;
+    gss_display_status(*mut u32, u32, c_int, *const Oid, *mut u32, *mut Buffer) -> u32;
+    gss_release_buffer(*mut u32, *mut Buffer) -> u32;
+    gss_release_name(*mut u32, *mut Handle) -> u32;
+    gss_release_cred(*mut u32, *mut Handle) -> u32;
+    gss_delete_sec_context(*mut u32, *mut Handle, *mut Buffer) -> u32;
+    krb5_init_context(*mut Handle) -> i32;
+    krb5_free_context(Handle);
+    krb5_get_default_realm(Handle, *mut *mut c_char) -> i32;
+    krb5_free_default_realm(Handle, *mut c_char);
+    krb5_cc_resolve(Handle, *const c_char, *mut Handle) -> i32;
+    krb5_cc_destroy(Handle, Handle) -> i32;
+}
+
+fn symbol(file: Handle, name: &str) -> Result<Handle, String> {
+    let text = CString::new(name).map_err(|error| error.to_string())?;
+    // SAFETY: `file` is an open library, and `text` ends with a zero.
+    let address = unsafe { libc::dlsym(file, text.as_ptr()) };
+    if address.is_null() { Err(format!("it lacks the function {name}")) } else { Ok(address) }
+}
+
+fn open(name: &str) -> Result<Library, String> {
+    let text = CString::new(name).map_err(|error| error.to_string())?;
+    // SAFETY: `text` ends with a zero.
+    let file = unsafe { libc::dlopen(text.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
+    if !file.is_null() {
+        return Library::of(file);
+    }
+    // SAFETY: the result is null, or a text that is valid until this thread's next call.
+    let cause = unsafe { libc::dlerror().as_ref().map(|first| CStr::from_ptr(first).to_string_lossy().into_owned()) };
+    Err(cause.unwrap_or_default())
+}
+
+static LOADED: OnceLock<Library> = OnceLock::new();
+
+/// The side of a login.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Usage {
+    Initiate = 1,
+    Accept = 2,
+}
+
+impl Library {
+    /// Returns the library. After a failure the next call tries again, because it may have been installed meanwhile.
+    pub(super) fn get() -> Result<&'static Library, Problem> {
+        if let Some(library) = LOADED.get() {
+            return Ok(library);
+        }
+        let name = std::env::var(VARIABLE).unwrap_or_else(|_| FILE.to_owned());
+        let library = open(&name).map_err(|cause| {
+            Problem::other(format!(
+                "the Kerberos library {name} cannot be loaded ({cause}): install MIT Kerberos (libgssapi-krb5-2 on \
+                 Debian, krb5-libs on Red Hat), or set {VARIABLE} to the path of its {FILE}"
+            ))
+        })?;
+        Ok(LOADED.get_or_init(|| library))
+    }
+
+    /// Returns the bytes of a buffer that the library has filled, and releases it.
+    fn take(&self, mut buffer: Buffer) -> Vec<u8> {
+        if buffer.value.is_null() {
+            return Vec::new();
+        }
+        // SAFETY: the library has allocated `length` bytes at `value`. They are copied before they are released.
+        unsafe {
+            let bytes = std::slice::from_raw_parts(buffer.value, buffer.length).to_vec();
+            (self.gss_release_buffer)(&mut 0, &mut buffer);
+            bytes
+        }
+    }
+
+    /// Returns whether another token must follow, or the problem of a call that has failed on this thread.
+    fn check(&self, major: u32, minor: u32) -> Result<bool, Problem> {
+        if major & ERROR == 0 {
+            return Ok(major & CONTINUE != 0);
+        }
+        let text = |status: u32, kind: c_int| {
+            let mut buffer = Buffer::empty();
+            // SAFETY: all pointers are valid during the call, and null selects the default mechanism.
+            unsafe { (self.gss_display_status)(&mut 0, status, kind, null(), &mut 0, &mut buffer) };
+            String::from_utf8_lossy(&self.take(buffer)).trim_end_matches('\0').to_owned()
+        };
+        // The text of the minor status is the exact one. The library has "Success" or "Unknown code 0" if there is none.
+        let exact = Some(minor).filter(|minor| *minor != 0).map(|minor| text(minor, 2));
+        let exact = exact.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
+        Err(Problem::of(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
+    }
+
+    /// Returns the name of a principal: `alice@REALM`.
+    pub(super) fn principal(&'static self, text: &str) -> Result<Name, Problem> {
+        self.name(text, PRINCIPAL)
+    }
+
+    /// Returns the name of a service on a host. The library finds its realm.
+    pub(super) fn service(&'static self, service: &str, host: &str) -> Result<Name, Problem> {
+        self.name(&format!("{service}@{host}"), SERVICE)
+    }
+
+    fn name(&'static self, text: &str, form: &'static [u8]) -> Result<Name, Problem> {
+        let (mut minor, mut name) = (0, Name(self, null_mut()));
+        let (text, form) = (Buffer::of(text.as_bytes()), Oid::of(form));
+        // SAFETY: all pointers are valid during the call, and the library copies the text and the form.
+        let major = unsafe { (self.gss_import_name)(&mut minor, &text, &form, &mut name.1) };
+        self.check(major, minor).map(|_| name)
+    }
+
+    /// Returns the credential of a principal, or the default one. `store` names keytabs and ticket caches. This may wait
+    /// for the KDC.
+    pub(super) fn credential(
+        &'static self,
+        name: Option<&Name>,
+        usage: Usage,
+        store: &[(&CStr, &CStr)],
+    ) -> Result<Credential, Problem> {
+        let pairs: Vec<Pair> =
+            store.iter().map(|(key, value)| Pair { key: key.as_ptr(), value: value.as_ptr() }).collect();
+        let pairs = Pairs { count: pairs.len() as u32, elements: pairs.as_ptr() };
+        let store = if store.is_empty() { null() } else { &raw const pairs };
+        let (mechanism, name) = (Oid::of(KERBEROS), name.map_or(null_mut(), |name| name.1));
+        let only = OidSet { count: 1, elements: &mechanism };
+        let (mut minor, mut found, usage) = (0, Credential(self, null_mut()), usage as c_int);
+        let acquire = self.gss_acquire_cred_from;
+        // SAFETY: all pointers are valid during the call. The name, the store and the last two results may be null.
+        let major =
+            unsafe { acquire(&mut minor, name, u32::MAX, &only, usage, store, &mut found.1, null_mut(), null_mut()) };
+        self.check(major, minor).map(|_| found)
+    }
+
+    /// Returns `default_realm` of `krb5.conf`.
+    pub(super) fn default_realm(&self) -> Option<String> {
+        self.with_context(|context| {
+            let mut text = null_mut();
+            // SAFETY: the context is valid. After a success `text` ends with a zero, and is copied before it is freed.
+            unsafe {
+                ((self.krb5_get_default_realm)(context, &mut text) == 0).then(|| {
+                    let realm = CStr::from_ptr(text).to_string_lossy().into_owned();
+                    (self.krb5_free_default_realm)(context, text);
+                    realm
+                })
+            }
+        })?
+    }
+
+    /// Deletes a ticket cache with its tickets, if the library was loaded.
+    pub(super) fn destroy_cache(name: &CStr) {
+        let Some(library) = LOADED.get() else { return };
+        library.with_context(|context| {
+            let mut cache = null_mut();
+            // SAFETY: the context is valid, and the cache is not used after it is destroyed.
+            unsafe {
+                if (library.krb5_cc_resolve)(context, name.as_ptr(), &mut cache) == 0 {
+                    (library.krb5_cc_destroy)(context, cache);
+                }
+            }
+        });
+    }
+
+    fn with_context<T>(&self, work: impl FnOnce(Handle) -> T) -> Option<T> {
+        let mut context = null_mut();
+        // SAFETY: the pointer is valid during the call.
+        if unsafe { (self.krb5_init_context)(&mut context) } != 0 {
+            return None;
+        }
+        let result = work(context);
+        // SAFETY: the context is not used again.
+        unsafe { (self.krb5_free_context)(context) };
+        Some(result)
+    }
+}
+
+/// Declares the owner of a handle, which may be null.
+macro_rules! owner {
+    ($(#[$meta:meta])* $name:ident, $release:ident $(, $more:expr)?) => {
+        $(#[$meta])*
+        #[derive(Debug)]
+        pub(super) struct $name(&'static Library, Handle);
+
+        // SAFETY: the library allows any thread to use a handle, one at a time, and the type is not `Sync`.
+        unsafe impl Send for $name {}
+
+        impl Drop for $name {
+            fn drop(&mut self) {
+                if !self.1.is_null() {
+                    // SAFETY: this is the only owner of the handle.
+                    unsafe { (self.0.$release)(&mut 0, &mut self.1 $(, $more)?) };
+                }
+            }
+        }
+    };
+}
+
+owner!(
+    /// A principal or a service.
+    Name, gss_release_name
+);
+owner!(
+    /// The tickets of a client, or the keys of a service.
+    Credential, gss_release_cred
+);
+owner!(
+    /// The state of one login.
+    Context, gss_delete_sec_context, null_mut()
+);
+
+impl Context {
+    pub(super) fn new(library: &'static Library) -> Context {
+        Context(library, null_mut())
+    }
+
+    /// Takes the server's token, which is empty at first. Returns the client's next token, and whether the server has
+    /// proved its identity. The first call may wait for the KDC.
+    pub(super) fn initiate(
+        &mut self,
+        own: &Credential,
+        service: &Name,
+        token: &[u8],
+    ) -> Result<(Vec<u8>, bool), Problem> {
+        let (library, mechanism, input) = (self.0, Oid::of(KERBEROS), Buffer::of(token));
+        let (mut minor, mut flags, mut output) = (0, 0, Buffer::empty());
+        // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
+        let major = unsafe {
+            (library.gss_init_sec_context)(
+                &mut minor,
+                own.1,
+                &mut self.1,
+                service.1,
+                &mechanism,
+                MUTUAL | CHECKED,
+                0,
+                null_mut(),
+                &input,
+                null_mut(),
+                &mut output,
+                &mut flags,
+                null_mut(),
+            )
+        };
+        let output = library.take(output);
+        let continues = library.check(major, minor)?;
+        if !continues && flags & MUTUAL == 0 {
+            return Err(Problem::other("the broker has not proved its identity"));
+        }
+        Ok((output, !continues))
+    }
+
+    /// Takes the client's token. Returns the server's token, and the client's principal once that is proved.
+    pub(super) fn accept(&mut self, own: &Credential, token: &[u8]) -> Result<(Vec<u8>, Option<String>), Problem> {
+        let (library, input) = (self.0, Buffer::of(token));
+        let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), Buffer::empty());
+        // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
+        let major = unsafe {
+            (library.gss_accept_sec_context)(
+                &mut minor,
+                &mut self.1,
+                own.1,
+                &input,
+                null_mut(),
+                &mut client.1,
+                null_mut(),
+                &mut output,
+                null_mut(),
+                null_mut(),
+                null_mut(),
+            )
+        };
+        let output = library.take(output);
+        if library.check(major, minor)? {
+            return Ok((output, None));
+        }
+        let mut text = Buffer::empty();
+        // SAFETY: the name has an owner, all pointers are valid during the call, and the null one is optional.
+        let major = unsafe { (library.gss_display_name)(&mut minor, client.1, &mut text, null_mut()) };
+        let text = library.take(text);
+        library.check(major, minor)?;
+        let principal = String::from_utf8(text).map_err(|_| Problem::other("the client's principal is not UTF-8"))?;
+        Ok((output, Some(principal)))
+    }
+
+    /// Returns a message with a checksum, not encrypted.
+    pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, Problem> {
+        let (mut minor, input, mut output) = (0, Buffer::of(message), Buffer::empty());
+        // SAFETY: the library checks the handle, all pointers are valid during the call, and the null one is optional.
+        let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
+        let output = self.0.take(output);
+        self.0.check(major, minor).map(|_| output)
+    }
+
+    /// Checks a wrapped message, and returns its content.
+    pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, Problem> {
+        let (mut minor, input, mut output) = (0, Buffer::of(wrapped), Buffer::empty());
+        // SAFETY: the library checks the handle, all pointers are valid during the call, and the null ones are optional.
+        let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };
+        let output = self.0.take(output);
+        self.0.check(major, minor).map(|_| output)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_not_the_library_is_refused() {
+        let cause = open("libno-kerberos.so").unwrap_err();
+        assert!(cause.contains("libno-kerberos.so"), "{cause}");
+        if cfg!(target_os = "linux") {
+            assert_eq!(open("libm.so.6").unwrap_err(), "it lacks the function gss_import_name");
+        }
+    }
+}

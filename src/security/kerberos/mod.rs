@@ -1,0 +1,65 @@
+//! Kerberos: the SASL mechanism GSSAPI (RFC 4752), by the system's library.
+//!
+//! ```text
+//! client                                  broker
+//! its ticket for SERVICE/HOST  ---------> checks it with its keytab
+//!                              <--------- its proof            only with mutual authentication, which Java does not request
+//! nothing                      --------->
+//!                              <--------- the wrapped offer    no security layer: later requests are not wrapped
+//! its wrapped choice           --------->
+//!                              <--------- nothing
+//! ```
+//!
+//! | file | content |
+//! |---|---|
+//! | `library` | the library's functions and handles |
+//! | `problem` | its errors |
+//! | `client` | tickets from a keytab or a ticket cache, and the client's messages |
+//! | `server` | the keytab of a listener, and the broker's messages |
+//! | `rules` | the user of a principal |
+
+mod client;
+mod library;
+mod problem;
+mod rules;
+mod server;
+
+use std::ffi::CString;
+
+pub use client::{Client, Initiator};
+pub use server::{Acceptor, Server};
+
+use crate::jaas::LoginModule;
+use crate::{SetupError, files};
+
+/// The bit for "no security layer" in the first byte of the offer and of the choice.
+const NO_LAYER: u8 = 1;
+
+/// Returns whether an offer or a choice allows a connection without a security layer.
+fn has_no_layer(message: &[u8]) -> bool {
+    matches!(message, [layers, _, _, _, ..] if layers & NO_LAYER != 0)
+}
+
+/// Returns an option of `Krb5LoginModule`.
+fn option(module: Option<&LoginModule>, name: &str) -> Option<String> {
+    Some(module?.option(name)?.reveal().to_owned())
+}
+
+/// Returns the keytab of `Krb5LoginModule`, unless it is switched off.
+fn keytab_of(module: Option<&LoginModule>) -> Option<String> {
+    let is_off = option(module, "useKeyTab").is_some_and(|value| value.eq_ignore_ascii_case("false"));
+    option(module, "keyTab").filter(|_| !is_off)
+}
+
+/// Checks that the keytab in the config `key` can be read, and returns its name for the library.
+fn keytab(key: &str, path: &str) -> Result<CString, SetupError> {
+    let path = path.strip_prefix("FILE:").or_else(|| path.strip_prefix("file:")).unwrap_or(path);
+    if files::read(key, path)?.first() != Some(&5) {
+        return Err(SetupError(format!("{key} is {path}: the file is not a keytab, as kadmin and ktutil write them")));
+    }
+    for_library(key, format!("FILE:{path}"))
+}
+
+fn for_library(key: &str, text: String) -> Result<CString, SetupError> {
+    CString::new(text).map_err(|_| SetupError(format!("{key} has a zero byte: it must be a path")))
+}

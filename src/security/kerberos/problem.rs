@@ -1,0 +1,65 @@
+//! The errors of the Kerberos library, by what a user can do about them.
+
+/// The number of the first error in `krb5.h`.
+const FIRST: i32 = -1_765_328_384;
+/// The major statuses for missing and for expired credentials.
+const NO_CREDENTIAL: u32 = 7 << 16;
+const CREDENTIAL_EXPIRED: u32 = 11 << 16;
+
+/// The reason for a failed login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// There is no ticket or key for the principal.
+    NoCredential,
+    /// A ticket has expired.
+    Expired,
+    /// The clocks of two machines differ too much.
+    Skew,
+    /// The KDC does not know the client's principal.
+    UnknownClient,
+    /// The KDC does not know the service.
+    UnknownService,
+    /// A keytab lacks the key that is needed, or has an outdated one.
+    WrongKey,
+    /// No KDC responds.
+    Unreachable,
+    /// `krb5.conf` lacks the realm.
+    UnknownRealm,
+    /// The text has all that is known.
+    Other,
+}
+
+/// A failed call of the library.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Problem {
+    pub(super) reason: Reason,
+    /// The library's own words.
+    pub(super) text: String,
+}
+
+impl Problem {
+    /// Classifies the major and minor status of a call.
+    pub(super) fn of(major: u32, minor: i32, text: String) -> Problem {
+        let reason = match (minor.wrapping_sub(FIRST), major) {
+            (6, _) => Reason::UnknownClient,
+            (7, _) => Reason::UnknownService,
+            // PREAUTH_FAILED, BAD_INTEGRITY, NOT_US, BADKEYVER, NOKEY, KT_NOTFOUND
+            (24 | 31 | 35 | 44 | 45 | 181, _) => Reason::WrongKey,
+            // TKT_NYV, SKEW, KDCREP_SKEW
+            (33 | 37 | 148, _) => Reason::Skew,
+            // SVC_UNAVAILABLE, KDC_UNREACH, REALM_CANT_RESOLVE
+            (29 | 156 | 220, _) => Reason::Unreachable,
+            // REALM_UNKNOWN, CONFIG_NODEFREALM
+            (154 | 224, _) => Reason::UnknownRealm,
+            (32, _) | (_, CREDENTIAL_EXPIRED) => Reason::Expired,
+            (_, NO_CREDENTIAL) => Reason::NoCredential,
+            _ => Reason::Other,
+        };
+        Problem { reason, text }
+    }
+
+    /// Creates a problem whose text says everything.
+    pub(super) fn other(text: impl Into<String>) -> Problem {
+        Problem { reason: Reason::Other, text: text.into() }
+    }
+}

@@ -1,0 +1,163 @@
+//! The user of a Kerberos principal, by `sasl.kerberos.principal.to.local.rules`. The first rule that matches decides.
+//!
+//! ```text
+//! DEFAULT                                 etl/host@REALM is etl, in the default realm only
+//! RULE:[2:$1@$0](.*@REALM)s/@.*///L       the number of components and a format, in which $0 is the realm; a filter;
+//!                                         a substitution, with g for all matches; L or U for lower or upper case
+//! ```
+
+use regex::{Captures, Regex};
+
+use crate::SetupError;
+
+const RULE: &str = r"^RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?/?([LU])?$";
+
+/// The parts of `name@REALM` or `name/host@REALM`: the realm, then the components.
+#[derive(Debug)]
+pub(super) struct Principal<'a>(Vec<&'a str>);
+
+impl<'a> Principal<'a> {
+    /// Splits a principal. Returns `None` for an anonymous one, and for forms that Kafka refuses too.
+    pub(super) fn parse(text: &'a str) -> Option<Principal<'a>> {
+        let (name, realm) = text.split_once('@')?;
+        let parts: Vec<&str> = std::iter::once(realm).chain(name.split('/')).collect();
+        // A backslash would hide a separator.
+        let is_plain = parts.iter().all(|part| !part.is_empty() && !part.contains(['@', '/', '\\']));
+        (is_plain && parts.len() <= 3 && name != "WELLKNOWN/ANONYMOUS").then_some(Principal(parts))
+    }
+}
+
+/// The rules of a listener.
+#[derive(Debug)]
+pub(super) struct Rules {
+    /// `None` is `DEFAULT`.
+    rules: Vec<Option<Rule>>,
+    /// Finds `$1` and the like.
+    numbers: Regex,
+}
+
+#[derive(Debug)]
+struct Rule {
+    components: usize,
+    format: String,
+    filter: Option<Regex>,
+    /// The pattern, its replacement, and how many matches are replaced; 0 for all.
+    substitution: Option<(Regex, String, usize)>,
+    case: Option<char>,
+}
+
+impl Rules {
+    /// Parses the rules.
+    pub(super) fn parse(texts: &[String]) -> Result<Rules, SetupError> {
+        let compiled = |pattern| Regex::new(pattern).map_err(|cause| SetupError(cause.to_string()));
+        let (form, numbers) = (compiled(RULE)?, compiled(r"\$(\d+)")?);
+        let rule = |text: &String| match text.trim() {
+            "DEFAULT" => Ok(None),
+            text => form.captures(text).and_then(|parts| Rule::of(&parts, &numbers)).map(Some).ok_or_else(|| {
+                SetupError(format!(
+                    "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
+                     RULE:[2:$1@$0](.*@REALM)s/@.*//, with valid patterns and no $N beyond its number of components"
+                ))
+            }),
+        };
+        let rules = texts.iter().map(rule).collect::<Result<_, _>>()?;
+        Ok(Rules { rules, numbers })
+    }
+
+    /// Returns the user of a principal; `None` if no rule matches, or if the result is not a simple name.
+    pub(super) fn apply(&self, Principal(parts): &Principal<'_>, default_realm: Option<&str>) -> Option<String> {
+        let user = self.rules.iter().find_map(|rule| match (rule, parts.as_slice()) {
+            (Some(rule), _) => rule.apply(parts, &self.numbers),
+            (None, [realm, name, ..]) if Some(*realm) == default_realm => Some((*name).to_owned()),
+            (None, _) => None,
+        });
+        user.filter(|user| !user.is_empty() && !user.contains(['/', '@']))
+    }
+}
+
+impl Rule {
+    fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<Rule> {
+        let part = |index| parts.get(index).map(|found| found.as_str());
+        let (components, format): (usize, _) = (part(1)?.parse().ok()?, part(2)?);
+        if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
+            return None;
+        }
+        let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
+        let substitution = match part(4).zip(part(5)) {
+            // Java writes $1, and the regex crate reads $1_ as a longer name.
+            Some((pattern, replacement)) => {
+                let replacement = numbers.replace_all(replacement, "$${$1}").into_owned();
+                Some((Regex::new(pattern).ok()?, replacement, usize::from(part(6).is_none())))
+            }
+            None => None,
+        };
+        let case = part(7).and_then(|case| case.chars().next());
+        Some(Rule { components, format: format.to_owned(), filter, substitution, case })
+    }
+
+    fn apply(&self, parts: &[&str], numbers: &Regex) -> Option<String> {
+        if parts.len() - 1 != self.components {
+            return None;
+        }
+        let part = |found: &Captures<'_>| found[1].parse().ok().and_then(|index: usize| parts.get(index).copied());
+        let name = numbers.replace_all(&self.format, |found: &Captures<'_>| part(found).unwrap_or_default().to_owned());
+        if self.filter.as_ref().is_some_and(|filter| !filter.is_match(&name)) {
+            return None;
+        }
+        let user = match &self.substitution {
+            Some((pattern, replacement, most)) => pattern.replacen(&name, *most, replacement.as_str()).into_owned(),
+            None => name.into_owned(),
+        };
+        Some(match self.case {
+            Some('L') => user.to_lowercase(),
+            Some(_) => user.to_uppercase(),
+            None => user,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(rules: &str, principal: &str) -> Option<String> {
+        let rules: Vec<String> = rules.split(',').map(str::to_owned).collect();
+        Rules::parse(&rules).unwrap().apply(&Principal::parse(principal)?, Some("HOME"))
+    }
+
+    #[test]
+    fn the_first_rule_that_matches_names_the_user() {
+        for (rules, principal, expected) in [
+            ("DEFAULT", "alice@HOME", Some("alice")),
+            ("DEFAULT", "etl/host@HOME", Some("etl")),
+            ("DEFAULT", "alice@AWAY", None),
+            ("RULE:[2:$1@$0](.*@AWAY)s/@.*///L,DEFAULT", "ETL/host@AWAY", Some("etl")),
+            ("RULE:[2:$1@$0](.*@AWAY)s/@.*///L,DEFAULT", "ETL/host@HOME", Some("ETL")),
+            ("RULE:[2:$1@$0](.*@AWAY)s/@.*///L", "ETL@AWAY", None),
+            ("RULE:[1:$1@$0](.*@AWAY)s/@.*//", "eve@AWAY.EXAMPLE", None),
+            ("RULE:[2:$1_$2]/U", "etl/host@AWAY", Some("ETL_HOST")),
+            ("RULE:[1:$1]s/a/o/", "banana@AWAY", Some("bonana")),
+            ("RULE:[1:$1]s/a/o/g", "banana@AWAY", Some("bonono")),
+            ("RULE:[1:$1](app-.*)s/app-(.*)/$1_app/", "app-x@AWAY", Some("x_app")),
+            // A result that is not a simple name is refused, and later rules are not tried.
+            ("RULE:[1:$1@$0],DEFAULT", "alice@HOME", None),
+        ] {
+            assert_eq!(user(rules, principal).as_deref(), expected, "{rules} {principal}");
+        }
+    }
+
+    #[test]
+    fn anonymous_and_ambiguous_principals_have_no_user() {
+        for principal in ["WELLKNOWN/ANONYMOUS@HOME", "a/b/c@HOME", "a\\/b@HOME", "a\\@HOME@HOME", "alice", "@HOME"] {
+            assert_eq!(user("DEFAULT", principal), None, "{principal}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_rule_is_named() {
+        for rule in ["default", "RULE:[x:$1]", "RULE:[1:$2]", "RULE:[1:$1]([)", "RULE:[1:$1]s/a/b/X"] {
+            let error = Rules::parse(&[rule.to_owned()]).unwrap_err();
+            assert!(error.0.contains(&format!("has {rule}: a rule must be")), "{error}");
+        }
+    }
+}

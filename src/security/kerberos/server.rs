@@ -1,0 +1,129 @@
+//! The broker's side of Kerberos: the keytab of a listener, and its messages.
+//!
+//! The keytab is read at each login, so a new key needs no restart. A broker never contacts the KDC to accept a login.
+
+use std::ffi::CString;
+
+use strandline_config::security::{self as key, SecurityKeys};
+
+use super::library::{Context, Credential, Library, Usage};
+use super::problem::{Problem, Reason};
+use super::rules::{Principal, Rules};
+use super::{NO_LAYER, has_no_layer, keytab, keytab_of, option};
+use crate::sasl::server::Answer;
+use crate::{SetupError, jaas};
+
+/// The offer: no security layer, and Kafka's size of 64 KiB.
+const OFFER: [u8; 4] = [NO_LAYER, 1, 0, 0];
+
+/// The Kerberos settings of a listener.
+#[derive(Debug)]
+pub struct Acceptor {
+    keytab: CString,
+    /// `None` for every principal in the keytab.
+    principal: Option<String>,
+    rules: Rules,
+}
+
+impl Acceptor {
+    /// Reads the options of `Krb5LoginModule` in the listener's JAAS text.
+    pub(crate) fn of(keys: &SecurityKeys<'_>) -> Result<Acceptor, SetupError> {
+        let name = keys.name_of(key::SASL_JAAS_CONFIG);
+        let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
+        let module = module.map_err(|problem| SetupError(format!("{name}: {problem}")))?;
+        let path = keytab_of(module.as_ref()).ok_or_else(|| {
+            SetupError(format!(
+                "sasl.enabled.mechanisms has GSSAPI, which is Kafka's default, and {name} names no keytab: set it to \
+                 com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab=\"FILE\" \
+                 principal=\"kafka/HOST@REALM\"; or enable other mechanisms"
+            ))
+        })?;
+        Ok(Acceptor {
+            keytab: keytab(&format!("keyTab in {name}"), &path)?,
+            principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
+            rules: Rules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
+        })
+    }
+
+    fn begin(&self) -> Result<(Context, Credential), Problem> {
+        let library = Library::get()?;
+        let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
+        let own = library.credential(name.as_ref(), Usage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
+        Ok((Context::new(library), own))
+    }
+
+    fn user(&self, principal: &str) -> Result<String, Answer> {
+        let realm = Library::get().ok().and_then(Library::default_realm);
+        let user = Principal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
+        user.ok_or_else(|| {
+            let cause = format!("no rule of sasl.kerberos.principal.to.local.rules has a user for {principal}");
+            Answer::Refused { sentence: format!("Authentication failed: {cause}"), cause }
+        })
+    }
+}
+
+/// The broker's side of one login.
+#[derive(Debug, Default)]
+pub struct Server(Stage);
+
+/// The message that a broker expects next. The later stages have the user.
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    First,
+    Ticket(Context, Credential),
+    Nothing(Context, String),
+    Choice(Context, String),
+}
+
+impl Server {
+    /// Returns the answer to a client's message.
+    pub(crate) fn respond(&mut self, message: &[u8], acceptor: &Acceptor) -> Answer {
+        self.answer(message, acceptor).unwrap_or_else(|refusal| refusal)
+    }
+
+    fn answer(&mut self, message: &[u8], acceptor: &Acceptor) -> Result<Answer, Answer> {
+        let (mut context, own) = match std::mem::take(&mut self.0) {
+            Stage::First => acceptor.begin().map_err(|problem| Answer::Refused {
+                sentence: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
+                cause: problem.text,
+            })?,
+            Stage::Ticket(context, own) => (context, own),
+            Stage::Nothing(context, user) => return self.offer(context, user),
+            Stage::Choice(mut context, user) => {
+                // The choice may end with a name. As in Kafka, only the ticket decides who the client is.
+                if !has_no_layer(&context.open(message).map_err(refused)?) {
+                    return Err(refused(Problem::other("the client chose a security layer that was not offered")));
+                }
+                return Ok(Answer::Accepted { message: Vec::new(), user, expires: None, is_delegated: false });
+            }
+        };
+        if message.is_empty() {
+            return Err(refused(Problem::other("the client sent no ticket")));
+        }
+        let (token, principal) = context.accept(&own, message).map_err(refused)?;
+        self.0 = match principal {
+            None => Stage::Ticket(context, own),
+            Some(principal) if token.is_empty() => return self.offer(context, acceptor.user(&principal)?),
+            Some(principal) => Stage::Nothing(context, acceptor.user(&principal)?),
+        };
+        Ok(Answer::Continue(token))
+    }
+
+    fn offer(&mut self, mut context: Context, user: String) -> Result<Answer, Answer> {
+        let offer = context.wrap(&OFFER).map_err(refused)?;
+        self.0 = Stage::Choice(context, user);
+        Ok(Answer::Continue(offer))
+    }
+}
+
+/// Returns the refusal for a problem. Only the log gets the library's text, which may have paths of this machine.
+fn refused(Problem { reason, text }: Problem) -> Answer {
+    let what = match reason {
+        Reason::Skew => "the clocks of the client and the broker differ too much",
+        Reason::Expired => "the Kerberos ticket has expired",
+        Reason::WrongKey => "the ticket is for another service or host name than the broker's, or for another key",
+        _ => "the Kerberos ticket is invalid",
+    };
+    Answer::Refused { sentence: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
+}

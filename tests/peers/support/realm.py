@@ -1,0 +1,139 @@
+"""A Kerberos realm on this machine alone: MIT's KDC, its principals, and a keytab for each."""
+
+import ctypes.util
+import os
+import shutil
+import struct
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from .brokers import Missing, free_port, wait_for_port
+
+NAME = "STRAND.TEST"
+#: Installed by `make kerberos`.
+INSTALLED = Path(sys.prefix) / ".krb5"
+#: The principals, with the options of `addprinc`.
+PRINCIPALS = {
+    "kafka/localhost": "",
+    "kafka/127.0.0.2": "",
+    "kafka/elsewhere.test": "",
+    "alice": "",
+    "etl/host": "",
+    "stranger": "",
+    "brief": '-maxlife "4 seconds"',
+}
+MISSING = "no krb5kdc here: `make kerberos` installs it (it wants micromamba)"
+
+
+def program(name: str) -> str:
+    """Return the path of one of MIT's programs."""
+    found = shutil.which(name, path=os.pathsep.join([f"{INSTALLED}/sbin", f"{INSTALLED}/bin", os.environ["PATH"]]))
+    if found is None:
+        raise Missing(MISSING)
+    return found
+
+
+@dataclass
+class Realm:
+    """The files of a realm, and its KDC."""
+
+    folder: Path
+    kdc: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which a program uses this realm and nothing else. Its default ticket cache is empty."""
+        files = {"KRB5_CONFIG": "krb5.conf", "KRB5_KDC_PROFILE": "kdc.conf", "KRB5RCACHEDIR": ""}
+        files |= {"KRB5CCNAME": "no-tickets", "KRB5_CLIENT_KTNAME": "no-keytab"}
+        variables = {name: str(self.folder / file) for name, file in files.items()}
+        if ctypes.util.find_library("gssapi_krb5") is None:
+            variables["STRANDLINE_GSSAPI_LIBRARY"] = str(INSTALLED / "lib" / "libgssapi_krb5.so.2")
+        return variables
+
+    @property
+    def java_option(self) -> str:
+        """The option with which a JVM uses this realm."""
+        return f"-Djava.security.krb5.conf={self.folder / 'krb5.conf'}"
+
+    def keytab(self, principal: str) -> Path:
+        """Return the keytab of a principal."""
+        return self.folder / f"{principal.replace('/', '-')}.keytab"
+
+    def jaas(self, principal: str) -> str:
+        """Return Java's login with the keytab of a principal."""
+        options = f'useKeyTab=true storeKey=true keyTab="{self.keytab(principal)}" principal="{principal}@{NAME}"'
+        return f"com.sun.security.auth.module.Krb5LoginModule required {options};"
+
+    def run(self, name: str, *args: str | Path, stdin: str = "", check: bool = True) -> bool:
+        """Run one of MIT's programs, and return whether it succeeded."""
+        command, environment = [program(name), *map(str, args)], {**os.environ, **self.environment}
+        ran = subprocess.run(command, input=stdin, env=environment, capture_output=True, text=True, check=False)
+        assert ran.returncode == 0 or not check, f"{name} ended with {ran.returncode}:\n{ran.stdout}{ran.stderr}"
+        return ran.returncode == 0
+
+    def kinit(self, principal: str, cache: Path, *options: str) -> Path:
+        """Write a ticket of a principal into a ticket cache, and return that."""
+        self.run("kinit", "-k", "-t", self.keytab(principal), "-c", cache, *options, principal)
+        return cache
+
+    def tickets_issued(self, principal: str) -> int:
+        """Return how many first tickets the KDC has issued to a principal."""
+        return (self.folder / "kdc.log").read_text().count(f"{principal}@{NAME} for krbtgt/")
+
+    def stop(self) -> None:
+        """End the KDC."""
+        if self.kdc is not None:
+            self.kdc.kill()
+            self.kdc.wait()
+
+
+def skew(cache: Path, seconds: int) -> None:
+    """Let the user of a ticket cache see a wrong time: the header of the file has a correction for the clock."""
+    data = cache.read_bytes()
+    version, length = struct.unpack(">HH", data[:4])
+    assert version == 0x0504
+    cache.write_bytes(struct.pack(">HHHHii", version, 12, 1, 8, seconds, 0) + data[4 + length :])
+
+
+def start_realm(folder: Path) -> Realm:
+    """Create the realm in a new folder, and start its KDC."""
+    kdc, port, realm = program("krb5kdc"), free_port(), Realm(folder)
+    folder.mkdir(parents=True)
+    (folder / "krb5.conf").write_text(f"""[libdefaults]
+default_realm = {NAME}
+dns_lookup_kdc = false
+dns_lookup_realm = false
+dns_canonicalize_hostname = false
+rdns = false
+qualify_shortname = ""
+udp_preference_limit = 1
+[realms]
+{NAME} = {{
+  kdc = 127.0.0.1:{port}
+}}
+[domain_realm]
+elsewhere.test = {NAME}
+""")
+    (folder / "kdc.conf").write_text(f"""[kdcdefaults]
+kdc_listen = 127.0.0.1:{port}
+kdc_tcp_listen = 127.0.0.1:{port}
+[realms]
+{NAME} = {{
+  database_name = {folder}/principals
+  key_stash_file = {folder}/stash
+}}
+[logging]
+default = FILE:{folder}/kdc.log
+""")
+    realm.run("kdb5_util", "create", "-s", "-P", "test-only")
+    lines = [
+        f"addprinc -randkey {options} {name}\nktadd -k {realm.keytab(name)} {name}\n"
+        for name, options in PRINCIPALS.items()
+    ]
+    realm.run("kadmin.local", stdin="".join(lines))
+    environment = {**os.environ, **realm.environment}
+    realm.kdc = subprocess.Popen([kdc, "-n"], env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    wait_for_port(port, realm.kdc, 60, folder / "kdc.log")
+    return realm

@@ -1,0 +1,210 @@
+"""Kerberos: our client with both brokers, and Java's client and kcat with our broker."""
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from support.brokers import Missing, free_port, properties, strandline_binary
+from support.compare import absent
+from support.realm import MISSING, NAME, Realm, skew
+from support.secure import SecureBroker
+from support.tools import Tools
+from support.waiting import until
+
+SASL = {"security_protocol": "SASL_PLAINTEXT"}
+
+
+@pytest.fixture(autouse=True)
+def realm(any_realm: Realm | None, monkeypatch: pytest.MonkeyPatch) -> Realm:
+    """The realm, which this process and its children use."""
+    if any_realm is None:
+        absent(Missing(MISSING))
+    assert any_realm is not None
+    for name, value in any_realm.environment.items():
+        monkeypatch.setenv(name, value)
+    return any_realm
+
+
+@pytest.fixture(params=["kafka", "strandline"])
+def broker(request: pytest.FixtureRequest) -> SecureBroker:
+    """Each of the two brokers, which have the same configuration."""
+    return request.getfixturevalue(f"secure_{request.param}")  # type: ignore[no-any-return]
+
+
+def user(address: str, **settings: Any) -> str:
+    """Log in, and return who the client is for the broker."""
+    with sl.connect(address, **SASL, **settings) as client:
+        return client.admin().create_delegation_token().owner
+
+
+def refusal(address: str, **settings: Any) -> str:
+    """Return the error of a login."""
+    with (
+        sl.connect(address, **SASL, **settings) as client,
+        pytest.raises(sl.errors.SaslAuthenticationFailedError) as error,
+    ):
+        client.admin().list_topics()
+    return str(error.value)
+
+
+def test_records_are_written_and_read_with_a_keytab(broker: SecureBroker, realm: Realm) -> None:
+    with sl.connect(broker.at("KERBEROS"), **SASL, sasl_kerberos_keytab=realm.keytab("alice")) as client:
+        client.create_topic("by-keytab")
+        with client.producer() as producer:
+            producer.send("by-keytab", "hello").result(60)
+        with client.consumer("by-keytab", auto_offset_reset="earliest", stop_at_end=True) as consumer:
+            assert [message.value for message in consumer] == [b"hello"]
+
+
+def test_the_settings_of_each_client_log_in(
+    broker: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, cache = broker.at("KERBEROS"), realm.kinit("alice", tmp_path / "tickets")
+    librdkafka = {
+        "sasl.mechanisms": "GSSAPI",
+        "sasl.kerberos.service.name": "kafka",
+        "sasl.kerberos.keytab": str(realm.keytab("alice")),
+        "sasl.kerberos.principal": f"alice@{NAME}",
+    }
+    by_cache = f'Krb5LoginModule required useTicketCache=true ticketCache="{cache}" serviceName="kafka";'
+    assert user(at, config=librdkafka) == "User:alice"
+    assert user(at, sasl_jaas_config=realm.jaas("alice")) == "User:alice"
+    assert user(at, sasl_jaas_config=by_cache) == "User:alice"
+    monkeypatch.setenv("KRB5CCNAME", str(cache))
+    assert user(at) == "User:alice"
+
+
+def test_rules_name_the_user(broker: SecureBroker, realm: Realm) -> None:
+    assert user(broker.at("KERBEROS"), sasl_jaas_config=realm.jaas("etl/host")) == "User:ETL-JOB"
+
+
+def test_a_principal_without_a_user_is_refused(secure_strandline: SecureBroker, realm: Realm) -> None:
+    refused = refusal(secure_strandline.at("KERBEROS"), sasl_jaas_config=realm.jaas("stranger"))
+    assert f"no rule of sasl.kerberos.principal.to.local.rules has a user for stranger@{NAME}" in refused
+
+
+def test_a_keytab_replaces_tickets_that_expire(secure_strandline: SecureBroker, realm: Realm, tmp_path: Path) -> None:
+    with sl.connect(secure_strandline.at("RENEWING"), **SASL, sasl_kerberos_keytab=realm.keytab("brief")) as client:
+        admin = client.admin()
+        admin.list_topics()
+        # This ticket outlives the client's first one.
+        later = realm.kinit("brief", tmp_path / "tickets")
+        until("it has expired", lambda: admin.describe_cluster() and not realm.run("klist", "-s", later, check=False))
+        issued = realm.tickets_issued("brief")
+        until("the client has a new one", lambda: admin.describe_cluster() and realm.tickets_issued("brief") > issued)
+        assert admin.create_delegation_token().owner == "User:brief"
+    # The library still accepts a ticket in the second in which it ends.
+    skew(later, 2)
+    by_cache = f'Krb5LoginModule required useTicketCache=true ticketCache="{later}";'
+    refused = refusal(secure_strandline.at("KERBEROS"), sasl_jaas_config=by_cache)
+    assert "the Kerberos ticket has expired" in refused
+    assert "run kinit again" in refused
+
+
+def test_a_wrong_host_name_is_named(broker: SecureBroker, realm: Realm) -> None:
+    keytab, by_address = realm.keytab("alice"), broker.at("KERBEROS").replace("localhost", "127.0.0.1")
+    refused = refusal(by_address, sasl_kerberos_keytab=keytab)
+    assert "the KDC does not know the service kafka/127.0.0.1" in refused
+    assert "connect by the host name" in refused
+    assert user(by_address, sasl_kerberos_keytab=keytab, sasl_kerberos_domain_name="localhost") == "User:alice"
+    # The KDC knows this one, and the broker lacks its key.
+    refused = refusal(by_address, sasl_kerberos_keytab=keytab, sasl_kerberos_domain_name="elsewhere.test")
+    assert "its keytab needs the current key of kafka/elsewhere.test" in refused
+    assert broker.broker.name != "strandline" or "the ticket is for another service or host name" in refused
+
+
+def test_a_skewed_clock_is_named(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, cache = secure_strandline.at("KERBEROS"), tmp_path / "tickets"
+    monkeypatch.setenv("KRB5CCNAME", str(cache))
+    skew(realm.kinit("alice", cache), 3600)
+    assert "the clocks of this machine and the KDC differ too much" in refusal(at)
+    # With a ticket for the broker in its cache, the client does not contact the KDC.
+    skew(cache, 0)
+    assert user(at) == "User:alice"
+    skew(cache, 3600)
+    assert "the clocks of the client and the broker differ too much" in refusal(at)
+
+
+def test_missing_credentials_are_named(secure_strandline: SecureBroker, realm: Realm, tmp_path: Path) -> None:
+    at = secure_strandline.at("KERBEROS")
+    assert "there is no Kerberos ticket" in refusal(at)
+    refused = refusal(at, sasl_kerberos_keytab=realm.keytab("alice"), sasl_kerberos_principal="stranger")
+    assert "alice.keytab has no valid key of stranger" in refused
+    for path, problem in [(tmp_path / "none", "No such file"), (Path(__file__), "the file is not a keytab")]:
+        with pytest.raises(sl.KafkaError, match=f"sasl.kerberos.keytab is {path}: {problem}"):
+            sl.connect(at, **SASL, sasl_kerberos_keytab=path)
+    with pytest.raises(sl.KafkaError, match=r"gssapi\.sasl\.jaas\.config names no keytab"):
+        sl.Cluster(listeners="SASL_PLAINTEXT://127.0.0.1:0", inter_broker_listener_name="SASL_PLAINTEXT")
+
+
+def test_a_kdc_that_is_down_is_named(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines = (realm.folder / "krb5.conf").read_text().splitlines()
+    closed = [f"kdc = 127.0.0.1:{free_port()}" if "kdc = 127" in line else line for line in lines]
+    (tmp_path / "krb5.conf").write_text("\n".join(closed))
+    monkeypatch.setenv("KRB5_CONFIG", str(tmp_path / "krb5.conf"))
+    ran = status(secure_strandline, realm)
+    assert (ran.returncode, "no KDC responds" in ran.stderr) == (1, True), ran.stderr
+
+
+def status(broker: SecureBroker, realm: Realm) -> subprocess.CompletedProcess[str]:
+    """Log in with the command line, which is a new process."""
+    command = [str(strandline_binary()), "cluster", "status", "-b", broker.at("KERBEROS")]
+    command += ["-X", "security.protocol=SASL_PLAINTEXT", "-X", f"sasl.kerberos.keytab={realm.keytab('alice')}"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def test_a_missing_library_is_named(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert status(secure_strandline, realm).returncode == 0
+    monkeypatch.setenv("STRANDLINE_GSSAPI_LIBRARY", str(tmp_path / "none.so"))
+    ran = status(secure_strandline, realm)
+    assert ran.returncode == 1
+    assert f"the Kerberos library {tmp_path}/none.so cannot be loaded" in ran.stderr
+    assert "install MIT Kerberos" in ran.stderr
+
+
+def test_javas_client_logs_in(secure_strandline: SecureBroker, realm: Realm, tools: Tools, tmp_path: Path) -> None:
+    files = []
+    for principal in ("alice", "stranger"):
+        config = {"bootstrap.servers": secure_strandline.at("KERBEROS"), "security.protocol": "SASL_PLAINTEXT"}
+        config |= {"sasl.kerberos.service.name": "kafka", "sasl.jaas.config": realm.jaas(principal)}
+        config |= {"topic": "by-java", "group.id": "by-java", "auto.offset.reset": "earliest"}
+        (tmp_path / principal).write_text(properties(config))
+        files.append(str(tmp_path / principal))
+    java, *arguments = tools.program("Logins", *files)
+    ran = subprocess.run(
+        [java, realm.java_option, *arguments], capture_output=True, text=True, timeout=200, check=False
+    )
+    assert ran.stdout.splitlines() == ["written and read", "SaslAuthenticationException"], ran.stderr
+
+
+def test_kcat_logs_in(
+    secure_strandline: SecureBroker, realm: Realm, tools: Tools, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not [*Path("/usr").glob("lib*/sasl2/libgssapiv2.so*"), *Path("/usr/lib").glob("*/sasl2/libgssapiv2.so*")]:
+        absent(Missing("kcat has no Kerberos here (Debian: apt-get install libsasl2-modules-gssapi-mit)"))
+    monkeypatch.setenv("KRB5CCNAME", str(realm.kinit("alice", tmp_path / "tickets")))
+    common = ["-b", secure_strandline.at("KERBEROS"), "-t", "by-kcat", "-X", "security.protocol=SASL_PLAINTEXT"]
+    common += ["-X", "sasl.kerberos.min.time.before.relogin=0"]
+    tools.kcat("-P", *common, stdin=b"hello\n").ok()
+    assert tools.kcat("-C", *common, "-e").ok().lines == ["hello"]
+
+
+@pytest.mark.skipif(os.uname().sysname != "Linux", reason="other systems have only one loopback address")
+def test_nodes_log_in_to_each_other(realm: Realm) -> None:
+    config = {
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
+        "listener.name.controller.gssapi.sasl.jaas.config": realm.jaas("kafka/127.0.0.2"),
+    }
+    with sl.Cluster(brokers=2, listen="127.0.0.2:0", config=config) as cluster:
+        assert cluster.create_topic("flights", replication_factor=2).describe().in_sync
+    assert realm.tickets_issued("kafka/127.0.0.2") >= 2
