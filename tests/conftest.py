@@ -14,8 +14,13 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or Path(__file__).parents[1] / 
 
 # The files that take longest, in the order in which they start. One worker runs those in a row, which share brokers.
 FIRST = (
-    ("peers/test_cluster_tools.py", "peers/test_three_brokers.py"),
-    ("peers/test_security_matrix.py", "peers/test_secure_kafka.py", "peers/test_delegation_tokens.py"),
+    ("peers/test_cluster_tools.py", "peers/test_three_brokers.py", "peers/test_drain.py"),
+    (
+        "peers/test_security_matrix.py",
+        "peers/test_secure_kafka.py",
+        "peers/test_delegation_tokens.py",
+        "peers/test_kerberos.py",
+    ),
     ("peers/test_tiered.py", "peers/test_store_faults.py", "peers/test_iceberg_store.py"),
     ("python/test_process.py",),
     ("peers/test_java.py",),

@@ -39,8 +39,11 @@ from strandline.types import (
     GroupListing,
     JobCounts,
     LogDir,
+    MovePlan,
+    MoveProgress,
     OffsetAndTimestamp,
     Quota,
+    Reassignment,
     Redriven,
     SentTable,
     TimeSpan,
@@ -575,7 +578,7 @@ class Cluster(_Connected):
     brokers : int, default 1
         One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
         Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
-        data is in `broker-<id>` in the data dir.
+        data is in `broker-<id>` in the data dir. `add_broker` and `remove_broker` change their number.
     isolation : {"thread", "process"}, default "thread"
         With "process" each broker is a process of its own, with the same methods: `kill` sends SIGKILL, `stop` sends
         SIGTERM, `pause` and `resume` send SIGSTOP and SIGCONT. The broker processes end with this process, even if it
@@ -830,6 +833,82 @@ class Cluster(_Connected):
     @property
     def network(self) -> Network:
         """The network between the brokers, which can be cut and healed."""
+    def add_broker(self, *, config: Mapping[str, object] | None = None, **configs: object) -> Broker:
+        """Start one more broker, and return it when it serves.
+
+        It has the next node id, a free port and no replicas: `admin().balance()` gives it its share. A cluster that was
+        started with one broker cannot grow.
+
+        Parameters
+        ----------
+        config, **configs
+            Broker keys for this broker alone, such as `broker_rack`. They last until the cluster is closed.
+
+        Raises
+        ------
+        InvalidRequestError
+            If the cluster was started with one broker.
+        InvalidConfigError
+            If a key is unknown or a value is invalid.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster(brokers=3) as cluster:
+        ...     topic = cluster.create_topic("flights", partitions=4, replication_factor=3)
+        ...     print(cluster.add_broker().id)
+        ...     plan = cluster.remove_broker(0)
+        ...     print([broker.id for broker in cluster.brokers], len(plan.moves))
+        3
+        [1, 2, 3] 4
+        """
+    def remove_broker(
+        self,
+        broker: int,
+        *,
+        throttle: int | None = None,
+        timeout: float | None = 300.0,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> MovePlan:
+        """Move all replicas of a broker to the others, stop it, and delete its data.
+
+        The broker may be down. If it is a voter of the metadata quorum, another broker gets its vote. At least two brokers
+        must remain. Afterwards positions in `brokers` differ from node ids: `broker(id)` finds a broker by its id.
+
+        Parameters
+        ----------
+        broker : int
+            The broker's node id.
+        throttle, progress
+            As in `Admin.balance`.
+        timeout : float or None, default 300.0
+            In seconds. The same call continues after a timeout.
+
+        Returns
+        -------
+        MovePlan
+
+        Raises
+        ------
+        InvalidReplicationFactorError
+            If a partition has more replicas than brokers remain.
+        InvalidRequestError
+            If no broker has this id, or fewer than two would remain.
+        RequestTimedOutError
+            After `timeout`.
+        """
+    def broker(self, id: int) -> Broker:
+        """Return the broker with this node id.
+
+        Parameters
+        ----------
+        id : int
+
+        Raises
+        ------
+        InvalidRequestError
+            If no broker has this id.
+        """
     def disk(self, broker: int) -> Disk:
         """Return the disk of a broker, which can be broken and healed.
 
@@ -3578,6 +3657,126 @@ class _Admins:
         ----------
         partitions : list of TopicPartition
         """
+    def balance(self, *args: Any, **kwargs: Any) -> Any:
+        """Move replicas until the brokers have about the same bytes, replicas and leaders, and wait for that.
+
+        Replication factors and the spread over racks stay. Brokers that are down or cordoned are left out, with their
+        partitions. If the call is interrupted, the moves that it has started go on, and the next call continues.
+
+        Parameters
+        ----------
+        dry_run : bool, default False
+            Whether to return the plan, and change nothing.
+        throttle : int, optional
+            The limit for moves at each broker, in bytes per second. It is removed at the end.
+        timeout : float, optional
+            In seconds; by default there is no limit.
+        progress : callable, optional
+            Gets a `MoveProgress` whenever that changes, on another thread. An exception interrupts the call.
+
+        Returns
+        -------
+        MovePlan
+
+        Raises
+        ------
+        RequestTimedOutError
+            After `timeout`.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster(brokers=2) as cluster:
+        ...     topic = cluster.create_topic("flights", partitions=6)
+        ...     broker = cluster.add_broker()
+        ...     plan = cluster.admin().balance()
+        >>> len(plan.moves), plan.after[2].replicas
+        (2, 2)
+        """
+    def drain(self, *args: Any, **kwargs: Any) -> Any:
+        """Move all replicas of brokers to the others, and wait for that.
+
+        The brokers may be down. Those that run are cordoned first (`cordoned.log.dirs`), so they get no new replicas.
+        Afterwards a broker can be stopped, and removed with `unregister`.
+
+        Parameters
+        ----------
+        brokers : int or list of int
+            Node ids.
+        keep_vote : bool, default False
+            Whether a broker stays a voter of the metadata quorum. Otherwise it loses its vote at the end, if a majority of
+            the other voters runs.
+        dry_run, throttle, timeout, progress
+            As in `balance`.
+
+        Returns
+        -------
+        MovePlan
+
+        Raises
+        ------
+        InvalidReplicationFactorError
+            If a partition has more replicas than brokers remain.
+        LeaderNotAvailableError
+            If a partition has no leader to copy from.
+        BrokerIdNotRegisteredError
+            If there is no such broker.
+        """
+    def reassign(self, *args: Any, **kwargs: Any) -> Any:
+        """Move partitions to the given brokers, and wait until no move is in progress.
+
+        Parameters
+        ----------
+        targets : dict of TopicPartition to list of int
+            The new replicas, with the preferred leader first. Another number of them changes the replication factor.
+        dry_run, throttle, timeout, progress
+            As in `balance`.
+
+        Returns
+        -------
+        MovePlan
+
+        Raises
+        ------
+        InvalidReplicaAssignmentError
+            If a broker is unknown, cordoned or named twice.
+        """
+    def alter_partition_reassignments(self, *args: Any, **kwargs: Any) -> Any:
+        """Start or cancel moves of partitions, without waiting for them.
+
+        Parameters
+        ----------
+        targets : dict of TopicPartition to list of int or None
+            The new replicas, with the preferred leader first. `None` cancels a move.
+
+        Raises
+        ------
+        InvalidReplicaAssignmentError
+            If a broker is unknown, cordoned or named twice.
+        NoReassignmentInProgressError
+            If there is no move to cancel.
+        """
+    def list_partition_reassignments(self, *args: Any, **kwargs: Any) -> Any:
+        """List the partitions that are being moved.
+
+        Returns
+        -------
+        dict of TopicPartition to Reassignment
+        """
+    def unregister(self, *args: Any, **kwargs: Any) -> Any:
+        """Remove a stopped node from the cluster: its registration as a broker, and as a controller.
+
+        Parameters
+        ----------
+        node : int
+
+        Raises
+        ------
+        InvalidRequestError
+            If the node runs, has replicas, or is a voter.
+        BrokerIdNotRegisteredError
+            If there is no such node.
+        """
     def count_jobs(self, *args: Any, **kwargs: Any) -> Any:
         """Count the jobs of a queue's share group, by partition.
 
@@ -3827,6 +4026,38 @@ class Admin(_Admins):
     def delete_records(
         self, before: dict[TopicPartition, int] | dict[tuple[str, int], int]
     ) -> dict[TopicPartition, int]: ...
+    def balance(
+        self,
+        *,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> MovePlan: ...
+    def drain(
+        self,
+        brokers: int | Sequence[int],
+        *,
+        keep_vote: bool = False,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> MovePlan: ...
+    def reassign(
+        self,
+        targets: dict[TopicPartition, list[int]] | dict[tuple[str, int], list[int]],
+        *,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> MovePlan: ...
+    def alter_partition_reassignments(
+        self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
+    ) -> None: ...
+    def list_partition_reassignments(self) -> dict[TopicPartition, Reassignment]: ...
+    def unregister(self, node: int) -> None: ...
     def describe_cluster(self) -> ClusterDescription: ...
     def describe_log_dirs(self, brokers: Sequence[int] | None = None) -> list[LogDir]: ...
     def doctor(self, topic: str | None = None, group: str | None = None) -> Diagnosis: ...
@@ -3985,6 +4216,38 @@ class AsyncAdmin(_Admins):
     def delete_records(
         self, before: dict[TopicPartition, int] | dict[tuple[str, int], int]
     ) -> _Later[dict[TopicPartition, int]]: ...
+    def balance(
+        self,
+        *,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> _Later[MovePlan]: ...
+    def drain(
+        self,
+        brokers: int | Sequence[int],
+        *,
+        keep_vote: bool = False,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> _Later[MovePlan]: ...
+    def reassign(
+        self,
+        targets: dict[TopicPartition, list[int]] | dict[tuple[str, int], list[int]],
+        *,
+        dry_run: bool = False,
+        throttle: int | None = None,
+        timeout: float | None = None,
+        progress: Callable[[MoveProgress], object] | None = None,
+    ) -> _Later[MovePlan]: ...
+    def alter_partition_reassignments(
+        self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
+    ) -> _Later[None]: ...
+    def list_partition_reassignments(self) -> _Later[dict[TopicPartition, Reassignment]]: ...
+    def unregister(self, node: int) -> _Later[None]: ...
     def describe_cluster(self) -> _Later[ClusterDescription]: ...
     def describe_log_dirs(self, brokers: Sequence[int] | None = None) -> _Later[list[LogDir]]: ...
     def doctor(self, topic: str | None = None, group: str | None = None) -> _Later[Diagnosis]: ...

@@ -139,6 +139,9 @@ class StreamsInvalidTopologyError(KafkaError): ...
 class StreamsInvalidTopologyEpochError(KafkaError): ...
 class StreamsTopologyFencedError(KafkaError): ...
 class ShareSessionLimitReachedError(KafkaError): ...
+class GroupDeletionFailedError(KafkaError): ...
+class StreamsTopologyDescriptionUpdateFailedError(KafkaError): ...
+class ControllerIdNotRegisteredError(KafkaError): ...
 class BufferExhaustedError(RequestTimedOutError): ...
 class NoOffsetForPartitionError(OffsetOutOfRangeError): ...
 class TlsError(KafkaError, ConnectionError): ...
@@ -153,6 +156,7 @@ __all__ = [
     "ClosedError",
     "ClusterAuthorizationFailedError",
     "ConcurrentTransactionsError",
+    "ControllerIdNotRegisteredError",
     "CoordinatorLoadInProgressError",
     "CoordinatorNotAvailableError",
     "CorruptMessageError",
@@ -177,6 +181,7 @@ __all__ = [
     "FetchSessionTopicIdError",
     "ForkedError",
     "GroupAuthorizationFailedError",
+    "GroupDeletionFailedError",
     "GroupIdNotFoundError",
     "GroupMaxSizeReachedError",
     "GroupSubscribedToTopicError",
@@ -259,6 +264,7 @@ __all__ = [
     "StaleMemberEpochError",
     "StreamsInvalidTopologyEpochError",
     "StreamsInvalidTopologyError",
+    "StreamsTopologyDescriptionUpdateFailedError",
     "StreamsTopologyFencedError",
     "TelemetryTooLargeError",
     "ThrottlingQuotaExceededError",

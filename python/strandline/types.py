@@ -309,6 +309,55 @@ class GroupDescription(NamedTuple):
         return _html.group(self)
 
 
+class Move(NamedTuple):
+    """The change of one partition's replicas; the first replica is the preferred leader."""
+
+    partition: TopicPartition
+    before: list[int]
+    after: list[int]
+    bytes: int
+    """What its new replicas copy; 0 if only the order changes."""
+
+
+class BrokerLoad(NamedTuple):
+    """What a broker stores and leads."""
+
+    bytes: int
+    replicas: int
+    leaders: int
+    """The partitions that have it as their preferred leader."""
+
+
+class MovePlan(NamedTuple):
+    """The moves of `Admin.balance`, `drain` or `reassign`, and the load of each broker before and after them."""
+
+    moves: list[Move]
+    before: dict[int, BrokerLoad]
+    after: dict[int, BrokerLoad]
+    notes: list[str]
+    """What could not be done, and what remains to do."""
+
+
+class MoveProgress(NamedTuple):
+    """How far moves have come. A partition and its bytes count when its move is complete."""
+
+    partitions_done: int
+    partitions: int
+    bytes_done: int
+    bytes: int
+    waiting_for: list[int]
+    """The brokers that are down, and without which a move cannot end."""
+
+
+class Reassignment(NamedTuple):
+    """A partition that is being moved."""
+
+    replicas: list[int]
+    """All its replicas, with those that are being added or removed."""
+    adding: list[int]
+    removing: list[int]
+
+
 class JobCounts(NamedTuple):
     """The jobs of a queue in one partition; returned by `Group.jobs` and `Admin.count_jobs`.
 
@@ -377,6 +426,7 @@ class LogDir(NamedTuple):
 __all__ = [
     "Acl",
     "Broker",
+    "BrokerLoad",
     "ClusterDescription",
     "CommittedOffset",
     "ConfigEntry",
@@ -386,9 +436,13 @@ __all__ = [
     "GroupMember",
     "JobCounts",
     "LogDir",
+    "Move",
+    "MovePlan",
+    "MoveProgress",
     "OffsetAndTimestamp",
     "PartitionDescription",
     "Quota",
+    "Reassignment",
     "Redriven",
     "ReplicaSize",
     "SentPartition",

@@ -174,6 +174,7 @@ impl Lifecycle {
                 epoch => epoch,
             },
             has_lost_logs: self.node.epoch() < 0 && self.replicas.has_lost_logs(),
+            is_cordoned: !self.node.properties.get(key::CORDONED_LOG_DIRS).is_empty(),
             ..Default::default()
         };
         let mut is_logged = false;
@@ -197,8 +198,10 @@ impl Lifecycle {
                     }
                     ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
                         let (user, listener) = nodes::controller_login(&self.node.properties);
-                        let user =
-                            user.map_or_else(|| "the user of its certificate".to_owned(), |user| user.to_string());
+                        let user = user.map_or_else(
+                            || "the user of its certificate or ticket".to_owned(),
+                            |user| user.to_string(),
+                        );
                         let sentence = format!(
                             "the controller refused broker {}, which is {user} at listener {listener}: it needs \
                              CLUSTER_ACTION on the cluster, so add it to super.users",

@@ -116,6 +116,8 @@ impl Broker {
         let disk_failures = DiskFailures::default();
         let file_system = disk_failures.watch(file_system);
         let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
+        let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
+        rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
         let wrong = |error: SetupError| OpenError::Unsupported(error.0);
         let (to_controllers, to_brokers) = nodes::between(&properties).map_err(wrong)?;
         if !has_started_before(&properties, &*file_system) {

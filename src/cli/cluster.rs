@@ -1,4 +1,4 @@
-//! `strandline cluster`: the brokers, the controllers and voters, and the partitions with problems.
+//! `strandline cluster`: the brokers, the controllers and voters, the partitions with problems, and nodes that come and go.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,6 +14,7 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::Scope;
 
 use super::Failure;
+use super::balance::{Balance, Drain};
 use super::connect::{self, Connect};
 use super::output::{Output, counted};
 use super::table::Table;
@@ -38,6 +39,21 @@ pub(super) struct Cluster {
 enum Action {
     /// Show the brokers, the controller, and partitions without a leader, under-replicated, at or under their min ISR
     Status,
+    /// Move replicas until the brokers have about the same bytes, replicas and leaders; continues after an interruption
+    Balance(Balance),
+    /// Cordon brokers, move all their replicas to others, and remove their votes; continues after an interruption
+    #[command(after_help = "Example: strandline cluster drain 4 --throttle 50000000 -b 10.0.0.1:9092")]
+    Drain(Drain),
+    /// Let a drained broker get replicas again
+    Uncordon {
+        /// The broker
+        id: NodeId,
+    },
+    /// Remove a drained and stopped node from the cluster, as a broker and as a controller
+    Unregister {
+        /// The node
+        id: NodeId,
+    },
     /// Add a controller to the voters of the metadata quorum, as `kafka-metadata-quorum.sh add-controller` does
     AddVoter(AddVoter),
     /// Remove a voter, as `kafka-metadata-quorum.sh remove-controller` does
@@ -46,7 +62,7 @@ enum Action {
 
 impl Cluster {
     pub(super) fn run(self) -> Result<(), Failure> {
-        if self.bootstrap_controller.is_some() && matches!(self.action, Action::Status) {
+        if self.bootstrap_controller.is_some() && !matches!(self.action, Action::AddVoter(_) | Action::RemoveVoter(_)) {
             return Err("a controller does not describe partitions: --bootstrap-server must be a broker".into());
         }
         let values = match &self.bootstrap_controller {
@@ -67,6 +83,16 @@ impl Cluster {
             let mut output = Output::stdout();
             match &self.action {
                 Action::Status => Status::of(&admin).await?.write(&mut output, self.json)?,
+                Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
+                Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
+                Action::Uncordon { id } => {
+                    admin.cordon(*id, false).await?;
+                    writeln!(output, "Broker {id} gets replicas again.")?;
+                }
+                Action::Unregister { id } => {
+                    admin.unregister(*id).await?;
+                    writeln!(output, "Node {id} is unregistered.")?;
+                }
                 Action::AddVoter(add) => add.act(&admin, &mut output).await?,
                 Action::RemoveVoter(remove) => remove.act(&admin, &mut output).await?,
             }

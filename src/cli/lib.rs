@@ -6,6 +6,7 @@
 //! failure with an error message, and 2 for an invalid command line.
 
 mod acls;
+mod balance;
 mod cluster;
 mod connect;
 mod console;

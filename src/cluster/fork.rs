@@ -33,6 +33,7 @@ use strandline_tiered::topics::TopicsError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::local::{LocalCluster, LocalError, Member, voters};
+use super::members::Roster;
 use super::network::Network;
 use super::orders::{Answer, Bound, Order};
 use super::runner::{BrokerState, Changes, Runner};
@@ -119,7 +120,7 @@ impl LocalCluster {
 
     /// Returns the configs of a broker.
     pub(super) fn broker_values(&self) -> Result<Values, LocalError> {
-        let first = &self.members[0];
+        let first = self.members.first();
         first.settings.values().map_err(|source| LocalError::Start { id: first.id, source: source.into() })
     }
 
@@ -128,7 +129,9 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::Copy`], [`LocalError::Start`].
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
-        let is_alone = self.members.len() == 1;
+        // No broker is added or removed meanwhile.
+        let resizing = self.next_id.lock().await;
+        let (is_alone, next_id) = (self.members.len() == 1, *resizing);
         let durability = if options.durable { Durability::Synced } else { Durability::Lazy };
         let destination = in_place(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
@@ -141,7 +144,7 @@ impl LocalCluster {
         if let Some(files) = &files {
             copy.share_remote_segments(files, &cluster_id, true).await?;
         }
-        let warehouse = self.members[0].settings.warehouse.as_deref();
+        let warehouse = self.members.first().settings.warehouse.as_deref();
         if let Some(from) = warehouse {
             let stores =
                 Warehouses { fs: fs.as_ref(), from, to: &dir.join(WAREHOUSE), origin: &origin, fork: &cluster_id };
@@ -149,7 +152,7 @@ impl LocalCluster {
         }
         let changes = Changes::default();
         let (mut members, mut targets) = (Vec::new(), Vec::new());
-        for member in &self.members {
+        for member in self.members.iter() {
             let root = if is_alone { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
             let mut settings = member.settings.of_copy(&cluster_id, &root);
             if warehouse.is_some() {
@@ -164,7 +167,7 @@ impl LocalCluster {
             members.push((member.id, settings));
             targets.push(Target { root, meta: identity(&cluster_id, member.id) });
         }
-        let first = &self.members[0].settings;
+        let first = &self.members.first().settings;
         let network = Network::new(first.transport.clone(), first.socket_clock.clone());
         let members: Vec<Member> = members
             .into_iter()
@@ -181,11 +184,17 @@ impl LocalCluster {
                 return Ok(Vec::new());
             }
             distribute(fs.as_ref(), &copy, &targets, &founders, durability, now)?;
+            if usize::try_from(next_id) != Ok(targets.len()) {
+                Roster { next: next_id, ..Roster::of(self.ids()) }.write(fs.as_ref(), dir, options.durable)?;
+            }
             fs.remove_dir_all(&staged).map_err(|source| CopyError::File { path: staged.clone(), source })?;
             destination.complete()?;
             Ok(founders)
         };
-        LocalCluster::of(members, changes, |bound| in_place(|| finish(founders(bound, &targets)))).await
+        let mut fork =
+            LocalCluster::of(members, changes, |bound| in_place(|| finish(founders(bound, &targets)))).await?;
+        *fork.next_id.get_mut() = next_id;
+        Ok(fork)
     }
 
     /// Writes a copy of the running brokers into the new log dir `root`, which lacks only its metadata.
@@ -199,7 +208,7 @@ impl LocalCluster {
             };
             let Some((parts, image)) = parts? else {
                 if self.up().is_empty() || self.clock.monotonic() >= deadline {
-                    return Err(LocalError::State { id: self.members[0].id, state: "does not run" });
+                    return Err(LocalError::State { id: self.members.first().id, state: "does not run" });
                 }
                 continue;
             };
@@ -293,11 +302,11 @@ impl LocalCluster {
     }
 
     pub(super) fn file_system(&self) -> SharedFs {
-        self.members[0].settings.file_system.clone()
+        self.members.first().settings.file_system.clone()
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        self.members[0].settings.clock.now()
+        self.members.first().settings.clock.now()
     }
 }
 

@@ -54,6 +54,11 @@ pub(super) fn fenced(image: &Image, id: NodeId) -> Option<()> {
     image.broker(id).is_none_or(|broker| broker.fenced).then_some(())
 }
 
+/// Returns whether a broker may lead.
+pub(super) fn active(image: &Image, id: NodeId) -> Option<()> {
+    image.broker(id)?.is_active().then_some(())
+}
+
 fn problem(image: &Image, running: &[NodeId]) -> Option<String> {
     for id in running {
         if !image.broker(*id).is_some_and(|broker| broker.is_active()) {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `settings`, `running` | the settings of a broker; a bound broker, and a running one |
 //! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
+//! | `members`, `resize` | the list of brokers; adding and removing them while the cluster runs |
 //! | `fork`, `snapshots` | independent copies of a running cluster, and its snapshots |
 //! | `runner` | running a broker in this process or in a process of its own |
 //! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
@@ -34,11 +35,13 @@ mod http;
 mod iceberg_catalog;
 mod links;
 mod local;
+mod members;
 mod metrics;
 mod network;
 mod new_cluster;
 mod orders;
 mod properties;
+mod resize;
 mod runner;
 mod running;
 mod schema_registry;

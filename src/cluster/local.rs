@@ -2,7 +2,8 @@
 //!
 //! In a cluster of several brokers, node ids start at 0. Each broker has a folder `broker-<id>` in the cluster's data
 //! dir, a listener for clients, and a listener for the other brokers; the ports stay the same after a restart. The
-//! first three brokers are voters (one of two; five of ten or more). A single broker is configured only by its
+//! first three brokers are voters (one of two; five of ten or more), until brokers are added or removed
+//! ([`resize`](super::resize)). A single broker is configured only by its
 //! settings: its data dir is the cluster's, and it is its own controller. All brokers use one [`Network`]; brokers in
 //! processes of their own have one each, and all get the same [`Links`].
 
@@ -11,8 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use strandline_broker::{Broker, can_be_refused_for_a_topic};
-use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_client::ClientError;
+use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::listener;
 use strandline_controller::Voter;
@@ -24,6 +27,7 @@ use strandline_snapshot::CopyError;
 
 use super::access::CONTROLLERS;
 use super::links::Links;
+use super::members::{Members, Roster};
 use super::network::Network;
 use super::orders::{Birth, Bound};
 use super::runner::{BrokerState, Changes, Runner};
@@ -70,6 +74,12 @@ pub enum LocalError {
     /// The cluster cannot be copied.
     #[error(transparent)]
     Copy(#[from] CopyError),
+    /// The cluster cannot have these brokers.
+    #[error("{0}")]
+    Members(String),
+    /// A request to the cluster has failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
     /// The broker does not exist.
     #[error("there is no broker {id}: the brokers are {known:?}")]
     Unknown {
@@ -151,19 +161,38 @@ pub(super) struct Member {
     /// The permanent faults of its disk; locked while they are sent.
     pub(super) disk: tokio::sync::Mutex<Vec<DiskFault>>,
     /// Locked while the broker is started or stopped, so that these follow one another.
-    turn: tokio::sync::Mutex<()>,
+    pub(super) turn: tokio::sync::Mutex<()>,
+    /// Its addresses for clients; empty before its first start.
+    pub(super) bootstrap: Mutex<String>,
+    /// Its address for other controllers.
+    pub(super) controller: Option<(String, u16)>,
 }
 
 impl Member {
     pub(super) fn new(id: NodeId, settings: BrokerSettings, runner: Runner) -> Member {
-        Member { id, settings, runner, disk: tokio::sync::Mutex::default(), turn: tokio::sync::Mutex::default() }
+        let (disk, turn) = (tokio::sync::Mutex::default(), tokio::sync::Mutex::default());
+        Member { id, settings, runner, disk, turn, bootstrap: Mutex::default(), controller: None }
+    }
+
+    /// Keeps the ports that were bound, so that they stay the same after a restart.
+    pub(super) fn keep_addresses(&mut self, bound: &Bound) {
+        self.id = bound.id;
+        self.controller.clone_from(&bound.controller);
+        self.settings.set("listeners", &bound.listeners);
+        self.settings.http.clone_from(&bound.http);
+        if let Some(registry) = &bound.registry {
+            self.settings.set("schema.registry.listener", registry);
+        }
+        if let Some(catalog) = &bound.catalog {
+            self.settings.set("iceberg.catalog.listener", catalog);
+        }
     }
 
     pub(super) fn state(&self) -> BrokerState {
         self.runner.state()
     }
 
-    fn failed(&self, source: StartError) -> LocalError {
+    pub(super) fn failed(&self, source: StartError) -> LocalError {
         LocalError::Start { id: self.id, source }
     }
 }
@@ -172,13 +201,13 @@ impl Member {
 /// by its id.
 #[derive(Debug)]
 pub struct LocalCluster {
-    pub(super) members: Vec<Member>,
-    voters: Vec<Voter>,
-    ports: Vec<(u16, NodeId)>,
+    pub(super) members: Members,
+    pub(super) voters: Mutex<Vec<Voter>>,
+    pub(super) ports: Mutex<Vec<(u16, NodeId)>>,
+    /// The id of the next new broker; locked while a broker is added or removed.
+    pub(super) next_id: tokio::sync::Mutex<NodeId>,
     /// The faults of the links between the brokers; locked while they are sent.
     pub(super) links: tokio::sync::Mutex<Links>,
-    /// The address of each member, in the same order.
-    pub(super) bootstrap: Vec<String>,
     pub(super) clock: SharedClock,
     pub(super) changes: Changes,
     /// The number of request faults so far, from which each gets its id.
@@ -203,7 +232,7 @@ impl LocalCluster {
     /// ports from `port` on, or on free ports if it is 0. All brokers serve requests when this returns.
     ///
     /// # Errors
-    /// [`LocalError::Start`], [`LocalError::DataDir`].
+    /// [`LocalError::Start`], [`LocalError::DataDir`], [`LocalError::Members`].
     pub async fn start(
         settings: &BrokerSettings,
         count: NodeId,
@@ -212,27 +241,29 @@ impl LocalCluster {
     ) -> Result<LocalCluster, LocalError> {
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
-        let dirs: Vec<PathBuf> = (0..count).map(|id| data_dir.join(format!("broker-{id}"))).collect();
-        let directories = format(settings.file_system.as_ref(), &dirs)?;
+        let roster = Roster::read(settings.file_system.as_ref(), data_dir, count)?;
+        let dirs: Vec<_> = roster.brokers.iter().map(|id| (*id, data_dir.join(format!("broker-{id}")))).collect();
+        let directories = format(settings.file_system.as_ref(), &dirs, None)?;
         let clients = settings.get("inter.broker.listener.name").unwrap_or("PLAINTEXT").to_owned();
         let mut members = Vec::new();
-        for (id, dir) in (0..).zip(&dirs) {
+        for (position, (id, dir)) in (0..).zip(dirs) {
             let mut settings = settings.clone().in_cluster(&directories.cluster_id);
             settings.set("node.id", &id.to_string());
             settings.set("log.dirs", &dir.to_string_lossy());
             settings.set("controller.listener.names", CONTROLLERS);
-            let own = if port == 0 { 0 } else { port.saturating_add(u16::try_from(id).unwrap_or(u16::MAX)) };
+            let own = if port == 0 { 0 } else { port.saturating_add(position) };
             settings.set("listeners", &listeners(&clients, host, own, 0));
             let runner = Runner::new(&settings, id, &network, &changes);
             members.push(Member::new(id, settings, runner));
         }
-        let voter = |broker: &Bound| {
-            let (host, port) = broker.controller.clone()?;
-            let directory_id = *directories.ids.get(usize::try_from(broker.id).ok()?)?;
-            Some(Voter { id: broker.id, directory_id, host, port })
+        let voter = |(broker, directory_id): (&Bound, &Uuid)| {
+            let (host, port) = broker.controller.clone().filter(|_| roster.voters.contains(&broker.id))?;
+            Some(Voter { id: broker.id, directory_id: *directory_id, host, port })
         };
-        let voters = |bound: &[Bound]| Ok(bound.iter().take(voters(bound.len())).filter_map(voter).collect());
-        LocalCluster::of(members, changes, voters).await
+        let voters = |bound: &[Bound]| Ok(bound.iter().zip(&directories.ids).filter_map(voter).collect());
+        let mut cluster = LocalCluster::of(members, changes, voters).await?;
+        *cluster.next_id.get_mut() = roster.next;
+        Ok(cluster)
     }
 
     /// Binds the listeners of all brokers, and starts them with the voters that `voters` returns.
@@ -245,54 +276,56 @@ impl LocalCluster {
             member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))
         });
         let bound = all(binding).await;
-        let clock = members.first().map(|member| member.settings.socket_clock.clone());
-        let mut cluster = LocalCluster {
-            members: Vec::new(),
-            voters: Vec::new(),
-            ports: Vec::new(),
+        let bound = bound.and_then(|bound| voters(&bound).map(|voters| (bound, voters)));
+        let mut ports = Vec::new();
+        for (member, bound) in members.iter_mut().zip(bound.iter().flat_map(|(bound, _)| bound)) {
+            member.keep_addresses(bound);
+            ports.extend(bound.ports.iter().map(|port| (*port, bound.id)));
+        }
+        let next_id = Roster::of(members.iter().map(|member| member.id).collect()).next;
+        let members = Members::of(members).ok_or_else(|| LocalError::Members("a cluster needs a broker".to_owned()))?;
+        let cluster = LocalCluster {
+            clock: members.first().settings.socket_clock.clone(),
+            members,
+            voters: Mutex::new(bound.as_ref().map(|(_, voters)| voters.clone()).unwrap_or_default()),
+            ports: Mutex::new(ports),
+            next_id: tokio::sync::Mutex::new(next_id),
             links: tokio::sync::Mutex::default(),
-            bootstrap: Vec::new(),
-            clock: clock.unwrap_or_else(SystemClock::shared),
             changes,
             refusals: AtomicU64::new(0),
         };
-        let bound = bound.and_then(|bound| voters(&bound).map(|voters| (bound, voters)));
-        let mut started = match bound {
+        let started = match bound {
+            Ok(_) => cluster.start_all().await,
             Err(error) => Err(error),
-            Ok((bound, voters)) => {
-                for (member, bound) in members.iter_mut().zip(&bound) {
-                    member.id = bound.id;
-                    // The ports stay the same after a restart.
-                    member.settings.set("listeners", &bound.listeners);
-                    member.settings.http.clone_from(&bound.http);
-                    if let Some(registry) = &bound.registry {
-                        member.settings.set("schema.registry.listener", registry);
-                    }
-                    if let Some(catalog) = &bound.catalog {
-                        member.settings.set("iceberg.catalog.listener", catalog);
-                    }
-                    cluster.ports.extend(bound.ports.iter().map(|port| (*port, bound.id)));
-                }
-                cluster.voters = voters;
-                let birth = Birth { ports: cluster.ports.clone(), ..Birth::of(&cluster.voters) };
-                all(members
-                    .iter()
-                    .map(|member| async { member.runner.start(&birth).await.map_err(|source| member.failed(source)) }))
-                .await
-            }
         };
-        cluster.members = members;
-        match &mut started {
-            Ok(bootstrap) => cluster.bootstrap = std::mem::take(bootstrap),
-            // If one broker fails to start, the others are killed, and the first error is returned.
-            Err(_) => cluster.kill_all().await,
+        // If one broker fails to start, the others are killed, and the first error is returned.
+        if started.is_err() {
+            cluster.kill_all().await;
         }
-        started.map(|_| cluster)
+        started.map(|()| cluster)
+    }
+
+    async fn start_all(&self) -> Result<(), LocalError> {
+        let birth = &self.birth().await;
+        let starting = self.members.iter().map(|member| async move {
+            let addresses = member.runner.start(birth).await.map_err(|source| member.failed(source))?;
+            *member.bootstrap.lock() = addresses;
+            Ok(())
+        });
+        all(starting).await.map(drop)
+    }
+
+    /// Returns what a bound broker needs to start. Later changes of the links are sent after this.
+    pub(super) async fn birth(&self) -> Birth {
+        let links = self.links.lock().await.clone();
+        let ports = self.ports.lock().clone();
+        Birth { ports, links, ..Birth::of(&self.voters.lock()) }
     }
 
     /// Returns the addresses of all brokers, for a client's `bootstrap.servers`.
     pub fn bootstrap_servers(&self) -> String {
-        self.bootstrap.join(",")
+        let all = self.members.iter().map(|member| member.bootstrap.lock().clone());
+        all.filter(|addresses| !addresses.is_empty()).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the URL of each broker's schema registry; empty if they have none.
@@ -402,10 +435,7 @@ impl LocalCluster {
         let starting = async {
             let disk = member.disk.lock().await.clone();
             member.runner.bind(&member.settings, disk).await?;
-            // Later changes of the links are sent after this.
-            let links = self.links.lock().await.clone();
-            let birth = Birth { ports: self.ports.clone(), links, ..Birth::of(&self.voters) };
-            member.runner.start(&birth).await
+            member.runner.start(&self.birth().await).await
         };
         let started = starting.await.map_err(|source| member.failed(source));
         self.changes.send_replace(());
@@ -500,31 +530,35 @@ pub(super) fn voters(brokers: usize) -> usize {
 }
 
 /// The ids of a cluster's data dirs.
-struct Directories {
+pub(super) struct Directories {
     cluster_id: String,
     ids: Vec<Uuid>,
 }
 
-/// Formats new data dirs, with the cluster id of the existing ones.
-fn format(fs: &dyn FileSystem, dirs: &[PathBuf]) -> Result<Directories, LocalError> {
-    let read = |dir: &PathBuf| {
+/// Formats new data dirs, with this cluster id or that of the existing ones.
+pub(super) fn format(
+    fs: &dyn FileSystem,
+    dirs: &[(NodeId, PathBuf)],
+    cluster_id: Option<String>,
+) -> Result<Directories, LocalError> {
+    let read = |(_, dir): &(NodeId, PathBuf)| {
         MetaProperties::read(fs, dir).map_err(|error| LocalError::DataDir {
             path: dir.clone(),
             source: std::io::Error::other(error.to_string()),
         })
     };
     let known: Vec<Option<MetaProperties>> = dirs.iter().map(read).collect::<Result<_, _>>()?;
-    let cluster_id = known.iter().flatten().next().map(|meta| meta.cluster_id.clone());
+    let cluster_id = cluster_id.or_else(|| Some(known.iter().flatten().next()?.cluster_id.clone()));
     let cluster_id = cluster_id.unwrap_or_else(|| Uuid::random().to_string());
     let mut ids = Vec::new();
-    for ((node_id, dir), known) in (0..).zip(dirs).zip(known) {
+    for ((node_id, dir), known) in dirs.iter().cloned().zip(known) {
         let meta = match known {
             Some(meta) => meta,
             None => {
                 let fail = |source| LocalError::DataDir { path: dir.clone(), source };
-                fs.create_dir_all(dir).map_err(fail)?;
+                fs.create_dir_all(&dir).map_err(fail)?;
                 let meta = MetaProperties { cluster_id: cluster_id.clone(), node_id, directory_id: Uuid::random() };
-                meta.write(fs, dir).map_err(|error| fail(std::io::Error::other(error.to_string())))?;
+                meta.write(fs, &dir).map_err(|error| fail(std::io::Error::other(error.to_string())))?;
                 meta
             }
         };

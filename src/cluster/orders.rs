@@ -60,6 +60,10 @@ pub(super) enum Order {
     UntilKnown(Vec<String>),
     /// Answer when the broker knows that this other broker is fenced.
     UntilFenced(NodeId),
+    /// Answer when the broker knows that this other broker may lead.
+    UntilActive(NodeId),
+    /// Learn the ports of a new broker, so that the faults of links apply to it.
+    Ports(Vec<(u16, NodeId)>),
     /// Return the values of all metrics.
     Metrics,
     /// Prepare a cut ([`ToChild::Lock`]).
@@ -143,6 +147,8 @@ impl Subject {
                 return written.unwrap_or_else(|error| Answer::NotWritten(error.to_string()));
             }
             Order::UntilFenced(id) => health::until(&self.broker, |image| health::fenced(image, id)).await,
+            Order::UntilActive(id) => health::until(&self.broker, |image| health::active(image, id)).await,
+            Order::Ports(ports) => ports.into_iter().for_each(|(port, id)| self.network.learn(port, id)),
         }
         Answer::Done
     }

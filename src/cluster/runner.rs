@@ -90,6 +90,14 @@ impl Runner {
         }
     }
 
+    /// Creates the runner of another broker of the same cluster, with the id `port` in the network.
+    pub(super) fn sibling(&self, settings: &BrokerSettings, port: NodeId) -> Runner {
+        match self {
+            Runner::Here(here) => Runner::new(settings, port, &here.network, &here.changes),
+            Runner::Apart(apart) => Runner::Apart(Apart { changes: apart.changes.clone(), child: Mutex::default() }),
+        }
+    }
+
     /// Binds its listeners; `disk` has the faults of its disk from now on.
     pub(super) async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         match self {

@@ -190,10 +190,16 @@ impl BrokerSettings {
 
     /// Returns the settings for the same broker in a copy of its cluster: on free ports, with the data in `log_dir`.
     pub(super) fn of_copy(&self, cluster_id: &str, log_dir: &Path) -> BrokerSettings {
-        let mut copy = self.clone().in_cluster(cluster_id);
-        // The original is at these addresses, and its tables are in the other catalog.
-        let is_own = |key: &str| matches!(key, "advertised.listeners" | "log.dir" | "iceberg.rest.catalog.url");
-        copy.properties.retain(|(key, _)| !is_own(key));
+        let mut copy = self.on_free_ports(log_dir).in_cluster(cluster_id);
+        // The tables of the original are in this catalog.
+        copy.properties.retain(|(key, _)| key != "iceberg.rest.catalog.url");
+        copy
+    }
+
+    /// Returns the same settings on free ports, with the data in `log_dir`.
+    pub(super) fn on_free_ports(&self, log_dir: &Path) -> BrokerSettings {
+        let mut copy = self.clone();
+        copy.properties.retain(|(key, _)| !matches!(key.as_str(), "advertised.listeners" | "log.dir"));
         for key in ["listeners", "schema.registry.listener", "iceberg.catalog.listener"] {
             if let Some(listeners) = copy.get(key).map(str::to_owned) {
                 let free = |listener: &str| {

@@ -30,7 +30,7 @@ impl LocalCluster {
         let workspace = in_place(|| snapshot::begin(&fs, path))?;
         let earlier = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
-        let node = if is_alone { self.members[0].id } else { default_node() };
+        let node = if is_alone { self.members.first().id } else { default_node() };
         let selection = Selection { topics, only: (!is_alone).then_some(node), earlier };
         let mut copy = self.copy_to(&workspace.folder(), &selection).await?;
         copy.note_defaults(&values);
@@ -42,7 +42,7 @@ impl LocalCluster {
 
     /// Returns the id of this cluster, from the data dir of one of its brokers.
     pub(super) fn cluster_id(&self) -> Result<String, CopyError> {
-        let root = self.log_dir(self.members[0].id).unwrap_or_default();
+        let root = self.log_dir(self.members.first().id).unwrap_or_default();
         let meta = MetaProperties::read(self.file_system().as_ref(), &root)?;
         Ok(meta.map(|meta| meta.cluster_id).unwrap_or_default())
     }
@@ -68,7 +68,7 @@ impl LocalCluster {
         })
     }
 
-    fn log_dir(&self, id: NodeId) -> Option<PathBuf> {
+    pub(super) fn log_dir(&self, id: NodeId) -> Option<PathBuf> {
         let values = self.member(id).ok()?.settings.values().ok()?;
         rules::data_dirs(&values).first().map(PathBuf::from)
     }

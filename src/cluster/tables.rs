@@ -40,7 +40,7 @@ impl LocalCluster {
     pub fn store_of_remote_segments(&self) -> Option<(String, String)> {
         let values = match self.running().first() {
             Some(broker) => broker.node().values(),
-            None => self.members.first()?.settings.values().ok()?.into(),
+            None => self.members.first().settings.values().ok()?.into(),
         };
         let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE))?;
         // A store in the memory of a broker is only there.

@@ -206,7 +206,7 @@ impl LocalCluster {
         self.send_to_all(&Order::UntilFenced(id)).await;
     }
 
-    async fn send_to_all(&self, order: &Order) {
+    pub(super) async fn send_to_all(&self, order: &Order) {
         let asking = self.responsive().into_iter().map(|member| member.runner.ask(order.clone()));
         tokio::select! {
             _ = futures_util::future::join_all(asking) => {}
@@ -217,9 +217,9 @@ impl LocalCluster {
     /// Lets a client of this cluster try unreachable brokers last, because a paused broker accepts requests but does
     /// not answer.
     pub fn doubt_unheard(&self, network: &Network) {
-        for (member, addresses) in self.members.iter().zip(&self.bootstrap) {
+        for member in self.members.iter() {
             if member.state() != BrokerState::Running {
-                addresses.split(',').for_each(|address| network.doubt_at(address));
+                member.bootstrap.lock().split(',').for_each(|address| network.doubt_at(address));
             }
         }
     }

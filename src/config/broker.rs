@@ -176,6 +176,8 @@ keys! {
     LOG_DIR: List = "log.dir", ("/tmp/kafka-logs"), Any, High, Honoured;
     /// The data dirs. Only one is supported yet.
     LOG_DIRS: Option<List> = "log.dirs", (null), Any, High, Honoured;
+    /// The data dir, or `*`: the broker keeps its replicas, and gets no new ones.
+    CORDONED_LOG_DIRS: List = "cordoned.log.dirs", (""), Any, Medium, Honoured, PerBroker;
     /// The folder of the metadata log. If it is not set, the first data dir.
     METADATA_LOG_DIR: Option<Text> = "metadata.log.dir", (null), Any, High, NoEffect("the metadata log is in the data dir");
     /// A snapshot of the metadata is written when the records since the last one reach this size.

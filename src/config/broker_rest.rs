@@ -39,8 +39,6 @@ not_yet! {
     "controller.quorum.retry.backoff.ms" IntMs (20) AtLeast(0);
     /// How long a broker waits for data on its connection to the controller.
     "controller.socket.timeout.ms" IntMs (30_000);
-    /// Log dirs that get no new partitions.
-    "cordoned.log.dirs" List ("");
     /// A Java class that accepts or refuses new topics.
     "create.topic.policy.class.name" Class (null);
     /// After how many completed requests the list of waiting DeleteRecords requests is cleaned.

@@ -159,6 +159,19 @@ pub fn data_dirs(values: &Values) -> Vec<String> {
     values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR))
 }
 
+/// Checks a value of `cordoned.log.dirs` against the data dirs in `values`. Only the broker itself can do that, because
+/// others do not know its data dirs.
+///
+/// # Errors
+/// A sentence with the value.
+pub fn check_cordoned(cordoned: &str, values: &Values) -> Result<(), String> {
+    let (named, dirs) = (split_list(cordoned), data_dirs(values));
+    if named == ["*"] || named.iter().all(|dir| dirs.contains(dir)) {
+        return Ok(());
+    }
+    Err(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(",")))
+}
+
 /// Gives both names of the node's id the same value, as in Kafka. If both were given, they stay as they are.
 pub(super) fn name_node(layer: &mut Layer) {
     let (id, old_id) = (broker::NODE_ID.def(), broker::BROKER_ID.def());

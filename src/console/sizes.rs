@@ -80,7 +80,13 @@ mod tests {
             remote_size: Some(if size == 10 { 100 } else { 0 }),
             table_lag_ms: None,
         };
-        let dir = |replicas| LogDir { path: "/data".into(), total_bytes: None, usable_bytes: None, replicas };
+        let dir = |replicas| LogDir {
+            path: "/data".into(),
+            total_bytes: None,
+            usable_bytes: None,
+            is_cordoned: false,
+            replicas,
+        };
         let sizes = Sizes(HashMap::from([
             (0, vec![dir(vec![replica(0, 10, false), replica(1, 5, false)])]),
             (1, vec![dir(vec![replica(0, 7, false), replica(1, 900, true)])]),

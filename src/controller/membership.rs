@@ -156,6 +156,29 @@ impl Core {
         self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
     }
 
+    async fn remove_observer(&self, id: NodeId) -> Result<(), Refusal> {
+        let _alone = self.members.lock().await;
+        self.deciding_term().ok_or_else(|| self.not_controller())?;
+        let membership = self.raft().server_metrics().borrow().membership_config.clone();
+        if membership.voter_ids().any(|voter| voter == id) {
+            let sentence =
+                format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
+            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+        }
+        if id == self.node.id {
+            let sentence =
+                format!("controller {id} cannot be unregistered, because it is the active one: stop it first");
+            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+        }
+        if membership.membership().get_node(&id).is_none() {
+            return Err(Refusal::new(
+                ErrorCode::CONTROLLER_ID_NOT_REGISTERED,
+                format!("no controller {id} is registered"),
+            ));
+        }
+        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+    }
+
     /// Completes a change of the voters that an earlier leader began. Until then each decision needs a majority of both
     /// the old and the new voters.
     pub(super) async fn complete_voter_change(&self) -> Result<(), Refusal> {
@@ -221,6 +244,15 @@ impl Controller {
     /// NOT_CONTROLLER if this node is not the leader.
     pub async fn add_observer(&self, observer: Voter) -> Result<(), Refusal> {
         self.core.add_observer(observer).await
+    }
+
+    /// Removes an observer, so that the leader no longer sends it the log.
+    ///
+    /// # Errors
+    /// NOT_CONTROLLER if this node is not the leader, INVALID_REQUEST for a voter and for this node,
+    /// CONTROLLER_ID_NOT_REGISTERED if there is no such node.
+    pub async fn remove_observer(&self, id: NodeId) -> Result<(), Refusal> {
+        self.core.remove_observer(id).await
     }
 
     /// Removes a voter. It remains an observer.

@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, ProducerId, Uuid};
+use strandline_config::broker::CORDONED_LOG_DIRS;
 use strandline_config::tiered::Origin;
 use strandline_config::topic as key;
 use strandline_protocol::Str;
@@ -41,6 +42,10 @@ impl Image {
                     if config.resource_type == 2
                         && self.topic(&config.resource_name).is_some_and(|topic| left_out.contains(&topic.id)) =>
                 {
+                    continue;
+                }
+                // The partitions move to other brokers, which only happen to have the same ids.
+                MetadataRecord::Config(config) if replicas.is_some() && *config.name == *CORDONED_LOG_DIRS.name() => {
                     continue;
                 }
                 MetadataRecord::Partition(partition) if left_out.contains(&partition.topic_id) => continue,

@@ -139,6 +139,8 @@ pub struct BrokerImage {
     pub log_dirs: Vec<Uuid>,
     /// The features that it supports, with the lowest and highest level of each.
     pub features: Vec<(String, i16, i16)>,
+    /// Whether its properties have `cordoned.log.dirs`. [`Image::is_cordoned`] also knows the dynamic config.
+    pub starts_cordoned: bool,
 }
 
 impl BrokerImage {
@@ -278,6 +280,15 @@ impl Image {
     /// Returns the broker with this id, if it is registered.
     pub fn broker(&self, id: NodeId) -> Option<&BrokerImage> {
         self.brokers.get(&id)
+    }
+
+    /// Returns whether a broker gets no new replicas, because its only log dir is in `cordoned.log.dirs` (KIP-1066).
+    pub fn is_cordoned(&self, id: NodeId) -> bool {
+        let key = strandline_config::broker::CORDONED_LOG_DIRS.name();
+        match self.configs(ResourceType::Broker, &id.to_string()).and_then(|configs| configs.get(key)) {
+            Some(dirs) => !strandline_config::value::split_list(dirs).is_empty(),
+            None => self.broker(id).is_some_and(|broker| broker.starts_cordoned),
+        }
     }
 
     /// Iterates over the brokers that are not fenced. Clients see only these.
@@ -518,6 +529,7 @@ impl Image {
             endpoints: record.end_points.iter().map(EndpointImage::from).collect(),
             incarnation_id: record.incarnation_id,
             log_dirs: record.log_dirs.clone(),
+            starts_cordoned: record.is_cordoned,
             features: record
                 .features
                 .iter()

@@ -33,6 +33,8 @@ message! {
         in_controlled_shutdown: bool [1+],
         log_dirs: Vec<Uuid> [3+] tag 0,
         cordoned_log_dirs: Option<Vec<Uuid>> [4+] tag 1,
+        /// Not Kafka's: whether its properties have `cordoned.log.dirs`. Earlier releases skip it.
+        is_cordoned: bool [0+] tag 10000,
     }
 
     /// A broker was removed permanently.

@@ -86,6 +86,7 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
             .collect(),
         rack: broker.rack.as_deref().map(Str::from),
         fenced: broker.fenced,
+        is_cordoned: broker.starts_cordoned,
         in_controlled_shutdown: broker.in_controlled_shutdown,
         log_dirs: broker.log_dirs.clone(),
         ..Default::default()

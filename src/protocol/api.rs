@@ -169,6 +169,7 @@ macro_rules! each_api {
             90     DescribeShareGroupOffsets   describe_share_group_offsets [0-1, flexible 0, needs (Describe Group)];
             91     AlterShareGroupOffsets      alter_share_group_offsets    [0-0, flexible 0, needs (Read Group, Read Topic)];
             92     DeleteShareGroupOffsets     delete_share_group_offsets   [0-0, flexible 0, needs (Delete Group, Read Topic)];
+            94     UnregisterController        unregister_controller        [0-0, flexible 0, on controller, needs (Alter Cluster)];
             // Requests between this implementation's controllers.
             10_000 QuorumVote                  quorum_vote                  [0-0, flexible 0, between nodes];
             10_001 QuorumAppend                quorum_append                [0-0, flexible 0, between nodes];
@@ -378,6 +379,7 @@ mod tests {
         (90, "DescribeShareGroupOffsets", 0, 1),
         (91, "AlterShareGroupOffsets", 0, 0),
         (92, "DeleteShareGroupOffsets", 0, 0),
+        (94, "UnregisterController", 0, 0),
     ];
 
     #[test]

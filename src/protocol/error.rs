@@ -189,6 +189,9 @@ errors! {
     131 STREAMS_INVALID_TOPOLOGY_EPOCH final "The streams topology's epoch is not allowed.";
     132 STREAMS_TOPOLOGY_FENCED final "The streams topology's epoch is old.";
     133 SHARE_SESSION_LIMIT_REACHED retriable "The broker has too many share sessions.";
+    134 GROUP_DELETION_FAILED final "The group could not be deleted.";
+    135 STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED final "The description of the streams topology could not be updated.";
+    136 CONTROLLER_ID_NOT_REGISTERED final "No controller with this id is registered.";
 }
 
 impl ErrorCode {

@@ -53,6 +53,7 @@ use strandline::protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFet
 use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline::protocol::messages::txn_offset_commit::*;
 use strandline::protocol::messages::unregister_broker::UnregisterBrokerRequest;
+use strandline::protocol::messages::unregister_controller::UnregisterControllerRequest;
 use strandline::protocol::messages::{ForRequest, for_api};
 use strandline::protocol::primitives::Seed;
 use strandline::protocol::{
@@ -298,6 +299,7 @@ async fn the_cluster_needs_the_rights_of_kafkas_table() {
     check(server, ElectLeadersRequest::default(), 2, CLUSTER, ALTER).await;
     check(server, AlterPartitionReassignmentsRequest::default(), 1, CLUSTER, ALTER).await;
     check(server, UnregisterBrokerRequest { broker_id: 99 }, 0, CLUSTER, ALTER).await;
+    check(server, UnregisterControllerRequest { controller_id: 99 }, 0, CLUSTER, ALTER).await;
     // A voter of another cluster is refused without a connection to it.
     let voter = AddRaftVoterRequest { cluster_id: Some("other".into()), voter_id: 99, ..Default::default() };
     check(server, voter, 0, CLUSTER, ALTER).await;

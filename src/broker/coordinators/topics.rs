@@ -174,7 +174,7 @@ impl InternalTopic {
 
 /// Returns how many brokers can have replicas of a new topic, including those that are down.
 pub(crate) fn registered_brokers(image: &Image) -> usize {
-    image.brokers().count()
+    image.brokers().filter(|broker| !image.is_cordoned(broker.id)).count()
 }
 
 impl ToController {

@@ -49,6 +49,7 @@ pub(super) async fn handle(
         log_dirs: request.log_dirs,
         previous_epoch: request.previous_broker_epoch,
         has_lost_logs: request.has_lost_logs,
+        is_cordoned: request.is_cordoned,
         features: request
             .features
             .into_iter()

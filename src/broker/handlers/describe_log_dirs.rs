@@ -1,7 +1,7 @@
 //! DescribeLogDirs (key 35): returns the partitions on the broker's disk and their sizes.
 //!
 //! Versions 1-5 are served.
-//!   2  flexible     3  error code     4  the volume's total and usable bytes     5  cordoned dirs (none here)
+//!   2  flexible     3  error code     4  the volume's total and usable bytes     5  whether the dir is cordoned
 //!
 //! Rules
 //!   null topics return all partitions; those without any writes have 0 bytes
@@ -70,6 +70,7 @@ pub(super) async fn handle(
         topics,
         total_bytes: volume.map_or(-1, |(total, _)| total),
         usable_bytes: volume.map_or(-1, |(_, usable)| usable),
+        is_cordoned: partitions.metadata.read(|image| image.is_cordoned(partitions.node.id)),
         ..Default::default()
     };
     Outcome::Reply(DescribeLogDirsResponse { results: vec![result], ..Default::default() })

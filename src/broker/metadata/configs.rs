@@ -7,7 +7,7 @@ use strandline_config::alter::Alteration;
 use strandline_config::listener::{self, Role};
 use strandline_config::of_listener::is_of_listener;
 use strandline_config::value::ThrottledReplicas;
-use strandline_config::{ConfigError, Scope, Source, Values, broker, topic};
+use strandline_config::{ConfigError, Scope, Source, Values, broker, rules, topic};
 use strandline_log::{LogConfig, Tiering};
 use strandline_metadata::image::Configs;
 use strandline_metadata::{Image, Refusal, ResourceType, plan, topic_name};
@@ -109,8 +109,18 @@ impl ClusterMetadata {
     fn check_here(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
         if !name.is_empty() {
             self.check_certificates(name, wanted)?;
+            self.check_cordoned(name, wanted)?;
         }
         self.check_store_options(name, wanted)
+    }
+
+    /// Checks that a changed `cordoned.log.dirs` names this broker's data dir.
+    fn check_cordoned(&self, name: &str, wanted: &Configs) -> Result<(), Refusal> {
+        let key = broker::CORDONED_LOG_DIRS.name();
+        let current = self.read(|image| image.configs(ResourceType::Broker, name)?.get(key).cloned());
+        let Some(changed) = wanted.get(key).filter(|value| current.as_ref() != Some(value)) else { return Ok(()) };
+        rules::check_cordoned(changed, &self.node.properties)
+            .map_err(|sentence| Refusal::new(ErrorCode::INVALID_REQUEST, sentence))
     }
 
     /// Checks the changed options of the object store and of catalogs. Wrong ones would replace keys that work.

@@ -42,6 +42,8 @@ pub struct LogDir {
     pub total_bytes: Option<i64>,
     /// The free space of its volume in bytes; `None` if the broker did not return it.
     pub usable_bytes: Option<i64>,
+    /// Whether it gets no new replicas.
+    pub is_cordoned: bool,
     /// The replicas in it.
     pub replicas: Vec<LogDirReplica>,
 }
@@ -83,7 +85,7 @@ impl Admin {
     /// # Errors
     /// The errors of the request.
     pub async fn describe_brokers(&self) -> Result<Vec<DescribedBroker>> {
-        let include_fenced_brokers = self.network.any().await?.version(ApiKey::DescribeCluster)? >= WITH_FENCED;
+        let include_fenced_brokers = self.lists_fenced_brokers().await?;
         let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
         let response = self.ask(&request).await?;
         outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
@@ -99,6 +101,10 @@ impl Admin {
         let mut brokers: Vec<DescribedBroker> = described.collect();
         brokers.sort_by_key(|described| described.broker.id);
         Ok(brokers)
+    }
+
+    pub(super) async fn lists_fenced_brokers(&self) -> Result<bool> {
+        Ok(self.version_of(ApiKey::DescribeCluster).await? >= WITH_FENCED)
     }
 
     /// Returns the log directories of these brokers, or of all. If a directory has failed, the result of its broker is
@@ -118,7 +124,7 @@ impl Admin {
         Ok(each)
     }
 
-    async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
+    pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
         let response = self.ask_broker(node, &DescribeLogDirsRequest { topics: None }).await?;
         outcome(response.error_code, None, || format!("log dirs of broker {node}"), ())?;
         let known = |bytes: i64| (bytes >= 0).then_some(bytes);
@@ -138,6 +144,7 @@ impl Admin {
                 path: dir.log_dir.to_string(),
                 total_bytes: known(dir.total_bytes),
                 usable_bytes: known(dir.usable_bytes),
+                is_cordoned: dir.is_cordoned,
                 replicas: replicas.collect(),
             };
             outcome(dir.error_code, None, || format!("log dir {} of broker {node}", dir.log_dir), described)

@@ -13,6 +13,8 @@
 //! | [`over_time`] | the number of records in a topic over time |
 //! | [`record_counts`] | the number of records between two offsets |
 //! | [`reassign`] | move replicas to other brokers |
+//! | [`balance`] | plan and execute the moves that balance a cluster or drain a broker |
+//! | [`nodes`] | cordon a broker, remove its vote, unregister it |
 //! | [`cluster`] | brokers and log dirs |
 //! | [`replicas`] | the log end offset of each replica |
 //! | `soon` | offsets of many partitions, as far as their leaders answer soon |
@@ -23,11 +25,13 @@
 //! other results. Retriable errors are retried until `default.api.timeout.ms` is over.
 
 pub mod acls;
+pub mod balance;
 pub mod cluster;
 pub mod configs;
 mod consumer_groups;
 pub mod delegation_tokens;
 pub mod groups;
+pub mod nodes;
 pub mod over_time;
 pub mod quorum;
 pub mod quotas;
@@ -49,7 +53,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_config::{Values, client};
-use strandline_protocol::{ErrorCode, Request, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
 use super::config::NetworkConfig;
 use super::network::Network;
@@ -114,6 +118,11 @@ impl Admin {
 
     fn timeout_ms(&self) -> i32 {
         self.network.config().request_timeout.as_millis().min(i32::MAX as u128) as i32
+    }
+
+    /// Returns the version of an API that requests to the cluster have.
+    async fn version_of(&self, api: ApiKey) -> Result<i16> {
+        offsets::retrying(&self.network, self.timeout, || self.network.any()).await?.version(api)
     }
 
     /// Sends a request to any broker; brokers forward requests for the controller.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use strandline_protocol::messages::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsTopics,
 };
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::{Admin, Each, outcome, unanswered};
 use crate::Result;
@@ -44,6 +44,17 @@ impl Admin {
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
     ) -> Result<Each<TopicPartition, ()>> {
+        self.alter_reassignments_with(targets, true).await
+    }
+
+    /// Does the same. Without `may_change_factor`, a cluster from Kafka 4.1 on refuses another number of replicas.
+    pub(super) async fn alter_reassignments_with(
+        &self,
+        targets: &[(TopicPartition, Option<Vec<NodeId>>)],
+        may_change_factor: bool,
+    ) -> Result<Each<TopicPartition, ()>> {
+        let allow_replication_factor_change =
+            may_change_factor || self.version_of(ApiKey::AlterPartitionReassignments).await? == 0;
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
         for (partition, replicas) in targets {
             let requested = ReassignablePartition { partition_index: partition.partition, replicas: replicas.clone() };
@@ -52,8 +63,8 @@ impl Admin {
         let topics = topics.into_iter().map(|(name, partitions)| ReassignableTopic { name: name.into(), partitions });
         let request = AlterPartitionReassignmentsRequest {
             timeout_ms: self.timeout_ms(),
+            allow_replication_factor_change,
             topics: topics.collect(),
-            ..Default::default()
         };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;

@@ -38,6 +38,8 @@ pub struct Registration {
     pub previous_epoch: i64,
     /// Whether its log dir is empty, or lacks logs that it had.
     pub has_lost_logs: bool,
+    /// Whether its properties have `cordoned.log.dirs`.
+    pub is_cordoned: bool,
 }
 
 impl Registration {
@@ -63,6 +65,7 @@ impl Registration {
             features: features.to_vec(),
             previous_epoch: -1,
             has_lost_logs: false,
+            is_cordoned: false,
         }
     }
 }
@@ -124,6 +127,7 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
             && known.endpoints.iter().cloned().eq(registration.endpoints.iter().map(EndpointImage::from))
             && known.log_dirs == registration.log_dirs
             && known.features.iter().cloned().eq(registration.features.iter().map(features))
+            && known.starts_cordoned == registration.is_cordoned
             && known.rack.as_deref() == registration.rack.as_deref()
     });
     let mut records = features::finalize(image, registration);
@@ -148,6 +152,7 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
         features: registration.features.clone(),
         rack: registration.rack.clone(),
         fenced: !is_alone,
+        is_cordoned: registration.is_cordoned,
         log_dirs: registration.log_dirs.clone(),
         ..Default::default()
     }));

@@ -49,7 +49,7 @@ pub fn reassign(image: &Image, request: &Reassign) -> Plan {
     let mut change = Change::of(image, topic, index).ok_or_else(unknown)?;
     match &request.target {
         Some(target) => {
-            check_replicas(image, target)?;
+            check_replicas(image, target, &partition.replicas)?;
             if !request.may_change_factor {
                 check_factor(&name, partition, target)?;
             }

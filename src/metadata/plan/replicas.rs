@@ -14,7 +14,8 @@ use crate::records::MetadataRecord;
 /// The preferred leaders are spread as well, because a topic that was created on one broker is led by it alone.
 pub fn add_replicas(image: &Image, topic: &str, factor: usize) -> Vec<MetadataRecord> {
     let Some(found) = image.topic(topic) else { return Vec::new() };
-    let brokers: Vec<&BrokerImage> = image.brokers().filter(|broker| broker.is_active()).collect();
+    let brokers: Vec<&BrokerImage> =
+        image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
     // Replicas that a reassignment removes do not count.
     let goal = |partition: &PartitionImage| -> Vec<NodeId> {
         partition.replicas.iter().copied().filter(|node| !partition.removing.contains(node)).collect()

@@ -210,9 +210,10 @@ fn assign(image: &Image, request: &CreateTopic, broker: &Values) -> Result<Vec<V
 /// topics are not all led by the same broker.
 ///
 /// Brokers that are down get replicas only if the others are too few, and never the first one, which leads.
+/// Cordoned brokers get none.
 fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, Refusal> {
     let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
-        let brokers = image.brokers().filter(|broker| broker.is_active() == is_active);
+        let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
         brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()
     };
     let (active, down) = (in_state(true), in_state(false));
@@ -223,7 +224,13 @@ fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>
             count => format!("there are {count} brokers"),
         };
         let there = if active.is_empty() { "no broker is running".to_owned() } else { there };
-        let sentence = format!("a replication factor of {factor} is not possible: {there}");
+        let cordoned: Vec<NodeId> =
+            image.brokers().map(|broker| broker.id).filter(|id| image.is_cordoned(*id)).collect();
+        let besides = match cordoned.is_empty() {
+            true => String::new(),
+            false => format!(" besides {cordoned:?}, which are cordoned (cordoned.log.dirs)"),
+        };
+        let sentence = format!("a replication factor of {factor} is not possible: {there}{besides}");
         return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, sentence));
     }
     let first = image.partitions();
@@ -240,7 +247,7 @@ fn spread(image: &Image, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>
 fn check_assignments(image: &Image, assignments: &[Vec<NodeId>], replicas: Option<usize>) -> Result<(), Refusal> {
     let expected = replicas.or(assignments.first().map(Vec::len)).unwrap_or(0);
     for assignment in assignments {
-        check_replicas(image, assignment)?;
+        check_replicas(image, assignment, &[])?;
         if assignment.len() != expected {
             let have = assignment.len();
             let sentence = format!("an assignment has {have} replicas: the other partitions have {expected}");
@@ -250,7 +257,8 @@ fn check_assignments(image: &Image, assignments: &[Vec<NodeId>], replicas: Optio
     Ok(())
 }
 
-pub(super) fn check_replicas(image: &Image, replicas: &[NodeId]) -> Result<(), Refusal> {
+/// Checks the replicas of one partition, which has `current` so far. A cordoned broker may keep a replica.
+pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], current: &[NodeId]) -> Result<(), Refusal> {
     let refuse = |sentence: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, sentence));
     if replicas.is_empty() {
         return refuse("an assignment has no replicas: it must have at least one".to_owned());
@@ -261,6 +269,9 @@ pub(super) fn check_replicas(image: &Image, replicas: &[NodeId]) -> Result<(), R
         }
         if !image.brokers().any(|broker| broker.id == *replica) {
             return refuse(format!("an assignment has broker {replica}, which is not registered"));
+        }
+        if !current.contains(replica) && image.is_cordoned(*replica) {
+            return refuse(format!("an assignment has broker {replica}, which is cordoned (cordoned.log.dirs)"));
         }
     }
     Ok(())

@@ -26,6 +26,8 @@ message! {
         previous_broker_epoch: i64 [3+] = -1,
         /// Not Kafka's: whether its log dir is empty, or lacks logs that it had.
         has_lost_logs: bool [0+] tag 10000,
+        /// Not Kafka's: whether its properties have `cordoned.log.dirs`.
+        is_cordoned: bool [0+] tag 10001,
     }
 
     /// An address of the broker.

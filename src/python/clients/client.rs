@@ -157,7 +157,7 @@ impl Client {
 
     /// The addresses of the cluster: `host:port,...`.
     #[getter]
-    fn bootstrap_servers(&self) -> PyResult<&str> {
+    fn bootstrap_servers(&self) -> PyResult<String> {
         Ok(self.source.get()?.bootstrap())
     }
 

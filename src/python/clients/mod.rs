@@ -2,6 +2,7 @@
 
 pub(crate) mod acls;
 pub(crate) mod admin;
+pub(crate) mod admin_moves;
 pub(crate) mod admin_offsets;
 pub(crate) mod admin_queues;
 pub(crate) mod advice;

@@ -8,6 +8,7 @@ pub(crate) mod fork;
 pub(crate) mod heal;
 pub(crate) mod process;
 pub(crate) mod request_fault;
+pub(crate) mod resize;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 
@@ -74,7 +75,7 @@ const OF_EACH: [&str; 8] = [
 /// brokers : int, default 1
 ///     One broker has node id 1, and several have ids from 0. They replicate and elect leaders as Apache Kafka's do.
 ///     Each can be stopped, killed and cut off from the network: see `brokers`, `network` and `wait_healthy`. Their
-///     data is in `broker-<id>` in the data dir.
+///     data is in `broker-<id>` in the data dir. `add_broker` and `remove_broker` change their number.
 /// isolation : {"thread", "process"}, default "thread"
 ///     With "process" each broker is a process of its own, with the same methods: `kill` sends SIGKILL, `stop` sends
 ///     SIGTERM, `pause` and `resume` send SIGSTOP and SIGCONT. The broker processes end with this process, even if it
@@ -296,7 +297,7 @@ impl Cluster {
 
     /// The addresses for clients: `host:port,...`, for any Kafka client in any language.
     #[getter]
-    fn bootstrap_servers(&self) -> PyResult<&str> {
+    fn bootstrap_servers(&self) -> PyResult<String> {
         Ok(self.inner.get()?.1.bootstrap())
     }
 
@@ -378,7 +379,7 @@ impl Cluster {
             let url = self.schema_registry_url()?;
             return access::registry_config(py, &url, &brokers.access, user, &brokers.data_dir);
         }
-        access::client_config(py, source.bootstrap(), &brokers.access, user, style)
+        access::client_config(py, &source.bootstrap(), &brokers.access, user, style)
     }
 
     /// The folder with the data, as a `pathlib.Path`; a temporary folder is deleted when the cluster is closed.

@@ -138,6 +138,8 @@ pub(crate) fn local(error: LocalError) -> PyErr {
             invalid(sentence)
         }
         LocalError::Copy(error) => copy(&error),
+        LocalError::Members(_) => invalid(sentence),
+        LocalError::Client(error) => client(error),
         LocalError::State { .. } | LocalError::NoRefusal { .. } => PyRuntimeError::new_err(sentence),
         LocalError::StillUp { .. }
         | LocalError::Late { .. }

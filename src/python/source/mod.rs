@@ -146,9 +146,9 @@ impl Source {
         self.tokens.as_ref().map(|tokens| tokens.object(py))
     }
 
-    /// Returns the servers: `host:port,...`.
-    pub(crate) fn bootstrap(&self) -> &str {
-        &self.bootstrap
+    /// Returns the servers: `host:port,...`. Those of a cluster on this machine change with its brokers.
+    pub(crate) fn bootstrap(&self) -> String {
+        self.brokers.as_ref().map_or_else(|| self.bootstrap.clone(), |brokers| brokers.local.bootstrap_servers())
     }
 
     /// Returns the config keys for all clients.
@@ -228,7 +228,8 @@ impl Source {
         own: &[(&str, &str)],
     ) -> PyResult<Values> {
         let given = settings::adopted(scope, config, keywords)?;
-        let mut all = vec![(SERVERS, self.bootstrap.as_str())];
+        let servers = self.bootstrap();
+        let mut all = vec![(SERVERS, servers.as_str())];
         all.extend(of_scope(scope, &self.config));
         all.extend(own);
         all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));

@@ -1,0 +1,136 @@
+//! `strandline cluster balance | drain`: moves replicas by a plan, with its progress on stderr.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Value, json};
+use strandline_client::admin::Admin;
+use strandline_client::admin::balance::{Load, MoveOptions, Progress, Report};
+use strandline_common::ids::NodeId;
+
+use super::Failure;
+use super::output::{Output, counted};
+use super::table::Table;
+
+/// The shortest time between two lines of progress.
+const BETWEEN_LINES: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: strandline cluster balance --throttle 50000000 -b 10.0.0.1:9092")]
+pub(super) struct Balance {
+    /// Only print the plan
+    #[arg(long)]
+    dry_run: bool,
+    /// Limit the moves to this many bytes per second at each broker, until they are done
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
+    throttle: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Drain {
+    /// The brokers, which may be down
+    #[arg(value_name = "ID", required = true)]
+    brokers: Vec<NodeId>,
+    /// Do not remove their votes in the metadata quorum, because they will return
+    #[arg(long)]
+    keep_vote: bool,
+    #[command(flatten)]
+    moves: Balance,
+}
+
+impl Balance {
+    pub(super) async fn act(&self, admin: &Admin, output: &mut Output, json: bool) -> Result<(), Failure> {
+        let options = self.options();
+        let report = with_progress(admin, &options, admin.balance(&options)).await?;
+        self.write(&report, output, json)
+    }
+
+    fn options(&self) -> MoveOptions {
+        MoveOptions { dry_run: self.dry_run, throttle: self.throttle, ..MoveOptions::default() }
+    }
+
+    fn write(&self, report: &Report, output: &mut Output, as_json: bool) -> Result<(), Failure> {
+        let bytes = report.moves.iter().fold(0, |sum: u64, one| sum.saturating_add(one.bytes));
+        let moves = report.moves.iter().map(|one| {
+            let (topic, partition) = (&one.partition.topic, one.partition.partition);
+            [json!(topic), json!(partition), json!(one.before), json!(one.after), json!(one.bytes)]
+        });
+        let move_columns = ["topic", "partition", "before", "after", "bytes"];
+        if as_json {
+            let load = |load: &Load| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
+            let brokers = report.brokers.iter();
+            let brokers =
+                brokers.map(|(id, before, after)| json!({"broker": id, "before": load(before), "after": load(after)}));
+            let moves = moves.map(|row| move_columns.iter().map(|name| (*name).to_owned()).zip(row).collect::<Value>());
+            let all = json!({
+                "dry_run": self.dry_run,
+                "bytes": bytes,
+                "moves": moves.collect::<Vec<_>>(),
+                "brokers": brokers.collect::<Vec<_>>(),
+                "notes": report.notes,
+            });
+            return writeln!(output, "{all}");
+        }
+        if self.dry_run && !report.moves.is_empty() {
+            let mut table = Table::new(&move_columns);
+            moves.for_each(|row| table.row(row));
+            table.write(output, false)?;
+            writeln!(output)?;
+        }
+        let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
+        for (id, before, after) in &report.brokers {
+            let change = |of: fn(&Load) -> u64| match (of(before), of(after)) {
+                (before, after) if before == after => json!(before.to_string()),
+                (before, after) => json!(format!("{before} -> {after}")),
+            };
+            let (replicas, leaders) = (change(|load| load.replicas as u64), change(|load| load.leaders as u64));
+            table.row([json!(id), change(|load| load.bytes), replicas, leaders]);
+        }
+        table.write(output, false)?;
+        let partitions = counted(report.moves.len() as u64, "partition", "partitions");
+        match (report.moves.is_empty(), self.dry_run) {
+            (true, _) => writeln!(output, "\nNothing to move.")?,
+            (false, true) => writeln!(output, "\nDRY RUN of moving {partitions}, {bytes} bytes.")?,
+            (false, false) => writeln!(output, "\nMoved {partitions}, {bytes} bytes.")?,
+        }
+        report.notes.iter().try_for_each(|note| writeln!(output, "Note: {note}"))
+    }
+}
+
+impl Drain {
+    pub(super) async fn act(&self, admin: &Admin, output: &mut Output, json: bool) -> Result<(), Failure> {
+        let options = self.moves.options();
+        let report = with_progress(admin, &options, admin.drain(&self.brokers, self.keep_vote, &options)).await?;
+        self.moves.write(&report, output, json)?;
+        for id in self.brokers.iter().filter(|_| !json && !self.moves.dry_run) {
+            writeln!(
+                output,
+                "Broker {id} is empty. To remove it, stop it and run `strandline cluster unregister {id}`."
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Waits for the moves, and prints their progress whenever it changes.
+async fn with_progress(
+    admin: &Admin,
+    options: &MoveOptions,
+    moving: impl Future<Output = strandline_client::Result<Report>>,
+) -> Result<Report, Failure> {
+    let (mut changes, mut moving) = (options.progress.subscribe(), Box::pin(moving));
+    let mut pause = Duration::ZERO;
+    loop {
+        let next = async {
+            admin.network().connector().clock.sleep(pause).await;
+            changes.changed().await
+        };
+        tokio::select! {
+            report = &mut moving => return Ok(report?),
+            Ok(()) = next => {}
+        }
+        let progress: Progress = changes.borrow_and_update().clone();
+        eprintln!("strandline: {progress}");
+        pause = BETWEEN_LINES;
+    }
+}

@@ -1,0 +1,85 @@
+//! The planner's step that evens out preferred leaders. It changes only the order of replicas, so no record is copied.
+//!
+//! A broker with too many may share no partition with one that has too few. The lead is then passed along a chain of
+//! brokers, each of which gets one partition and gives another.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::plan::{AIM, Layout, Role};
+
+/// For each broker and each other one, the partitions that the first leads and the second could lead. An entry is outdated
+/// if the partition has got another leader since.
+type Offers = Vec<BTreeMap<usize, Vec<usize>>>;
+
+impl Layout {
+    /// Evens out the preferred leaders, if they are uneven. Only partitions for which `may_change` is set get another one.
+    pub(super) fn even_leaders(&mut self, may_change: &[bool]) {
+        let mut led = vec![0; self.roles.len()];
+        for leader in (0..may_change.len()).filter_map(|partition| self.replicas(partition).first()) {
+            led[*leader] += 1;
+        }
+        if self.is_even(&led) {
+            return;
+        }
+        let mut offers: Offers = vec![BTreeMap::new(); led.len()];
+        for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
+            self.offer(partition, &mut offers);
+        }
+        let (band, mut givers) = (self.band(&led), self.open.clone());
+        loop {
+            givers.sort_by_key(|broker| -led[*broker]);
+            let chain = givers.iter().find_map(|from| {
+                let reached = self.reach(*from, &mut offers);
+                let takers = reached.iter().filter(|(to, _)| band.calls_for(led[*from], led[**to], AIM));
+                let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
+                let mut chain: Vec<usize> =
+                    std::iter::successors(Some(*to), |broker| reached.get(broker).map(|(before, _)| *before)).collect();
+                chain.reverse();
+                Some((*from, *to, chain))
+            });
+            let Some((from, to, chain)) = chain else { return };
+            for _ in 0..(led[from] - band.mean()).min(band.mean() - led[to]).max(1) {
+                let offered = chain.windows(2).map(|link| {
+                    offers[link[0]].get_mut(&link[1]).and_then(|partitions| self.last_led(link[0], partitions))
+                });
+                let Some(partitions) = offered.collect::<Option<Vec<usize>>>() else { break };
+                for (partition, leader) in partitions.into_iter().zip(&chain[1..]) {
+                    let replicas = self.replicas_mut(partition);
+                    replicas.swap(0, replicas.iter().position(|broker| broker == leader).unwrap_or(0));
+                    self.offer(partition, &mut offers);
+                }
+                led[from] -= 1;
+                led[to] += 1;
+            }
+        }
+    }
+
+    fn offer(&self, partition: usize, offers: &mut Offers) {
+        let Some((leader, followers)) = self.replicas(partition).split_first() else { return };
+        for follower in followers.iter().filter(|follower| self.roles[**follower] == Role::Open) {
+            offers[*leader].entry(*follower).or_default().push(partition);
+        }
+    }
+
+    /// Returns the last of these partitions that `leader` still leads, and removes the outdated ones after it.
+    fn last_led(&self, leader: usize, partitions: &mut Vec<usize>) -> Option<usize> {
+        while partitions.last().is_some_and(|partition| self.replicas(*partition).first() != Some(&leader)) {
+            partitions.pop();
+        }
+        partitions.last().copied()
+    }
+
+    /// Returns the brokers to which `from` can pass a lead, each with the broker before it and the length of the chain.
+    fn reach(&self, from: usize, offers: &mut Offers) -> BTreeMap<usize, (usize, usize)> {
+        let (mut reached, mut next) = (BTreeMap::new(), VecDeque::from([(from, 1)]));
+        while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open.len()) {
+            for (taker, partitions) in &mut offers[giver] {
+                if *taker != from && !reached.contains_key(taker) && self.last_led(giver, partitions).is_some() {
+                    reached.insert(*taker, (giver, steps));
+                    next.push_back((*taker, steps + 1));
+                }
+            }
+        }
+        reached
+    }
+}

@@ -1,0 +1,304 @@
+//! The planner: which replicas move to which brokers. A pure function.
+//!
+//! ```text
+//! drain      each replica of a leaving broker goes to another broker, in a rack that the partition lacks if there is one
+//! balance    evens out bytes, then replicas (`transfers`), then preferred leaders (`leaders`)
+//! ```
+//! A partition keeps its number of replicas. Its number of racks falls only if a drain leaves no other choice.
+//!
+//! A quantity is uneven if a broker is more than 10 % from the mean. The planner then aims at 5 %, so that a little traffic
+//! does not cause the next plan. It ends only when no step helps any more, so the plan for its own result is empty.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use strandline_common::ids::NodeId;
+
+/// The distance from the mean that is still even, and the distance that a plan aims at, in percent.
+pub(super) const EVEN: i128 = 10;
+pub(super) const AIM: i128 = 5;
+
+/// What may happen to the replicas of a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It gives and gets replicas.
+    Open,
+    /// It keeps its replicas and gets none, because it is down or cordoned.
+    Closed,
+    /// It loses all its replicas.
+    Leaving,
+}
+
+/// A broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Broker {
+    /// Its node id.
+    pub id: NodeId,
+    /// Its rack. Brokers without one count as one rack.
+    pub rack: Option<String>,
+    /// What may happen to its replicas.
+    pub role: Role,
+}
+
+/// A partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Partition {
+    /// Its replicas, the preferred leader first. A broker that the planner was not given counts as closed.
+    pub replicas: Vec<NodeId>,
+    /// The size of one replica.
+    pub bytes: u64,
+}
+
+/// The result of the planner.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The partitions that change, by their index in the input, with their new replicas.
+    pub moves: Vec<(usize, Vec<NodeId>)>,
+    /// The number of partitions that end in fewer racks.
+    pub fewer_racks: usize,
+    /// Whether the bytes of the open brokers end within 10 % of their mean.
+    pub is_even: bool,
+}
+
+/// Why there is no plan: a partition has more replicas than brokers remain for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooFewBrokers {
+    /// Its index in the input.
+    pub partition: usize,
+}
+
+/// Plans the moves that even out the open brokers. Partitions with a replica on another broker stay as they are.
+pub fn balance(brokers: &[Broker], partitions: &[Partition]) -> Plan {
+    let mut layout = Layout::new(brokers, partitions);
+    // The later step never undoes the earlier one, but may make room for it.
+    while layout.even_bytes() | layout.even_replicas() {}
+    let movable = layout.is_movable.clone();
+    layout.even_leaders(&movable);
+    layout.plan(partitions)
+}
+
+/// Plans the moves that empty the leaving brokers. No other replica moves.
+///
+/// # Errors
+/// Too few brokers remain.
+pub fn drain(brokers: &[Broker], partitions: &[Partition]) -> Result<Plan, TooFewBrokers> {
+    let mut layout = Layout::new(brokers, partitions);
+    let is_leaving = |broker: &usize| layout.roles[*broker] == Role::Leaving;
+    let mut going: Vec<(usize, usize)> = (0..partitions.len())
+        .flat_map(|partition| {
+            layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
+        })
+        .collect();
+    going.sort_by_key(|(partition, _)| Reverse(layout.sizes[*partition]));
+    let mut band = layout.band(&layout.bytes);
+    band.total += going.iter().map(|(partition, _)| i128::from(layout.sizes[*partition])).sum::<i128>();
+    let mut has_changed = vec![false; partitions.len()];
+    for (partition, from) in going {
+        let to = layout.successor(partition, &band).ok_or(TooFewBrokers { partition })?;
+        layout.shift(partition, from, to);
+        has_changed[partition] = true;
+    }
+    layout.even_leaders(&has_changed);
+    Ok(layout.plan(partitions))
+}
+
+/// The mean of a quantity over the open brokers, as a fraction.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Band {
+    total: i128,
+    brokers: i128,
+}
+
+impl Band {
+    pub(super) fn mean(&self) -> i64 {
+        i64::try_from(self.total / self.brokers).unwrap_or(i64::MAX)
+    }
+
+    /// Returns the distance from the mean that a plan aims at.
+    pub(super) fn slack(&self) -> i64 {
+        i64::try_from(self.total * AIM / 100 / self.brokers).unwrap_or(i64::MAX)
+    }
+
+    /// Returns by how much a value is more than `percent` from the mean, in a unit that serves only comparisons.
+    pub(super) fn excess(&self, value: i64, percent: i128) -> i128 {
+        (((i128::from(value) * self.brokers - self.total) * 100).abs() - self.total * percent).max(0)
+    }
+
+    /// Returns whether a transfer from the value `high` to the value `low` serves a broker that is more than `percent`
+    /// from the mean, and the two differ by enough.
+    pub(super) fn calls_for(&self, high: i64, low: i64, percent: i128) -> bool {
+        let scaled = |value: i64| i128::from(value) * self.brokers * 100;
+        let is_outside = scaled(high) > self.total * (100 + percent) || scaled(low) < self.total * (100 - percent);
+        is_outside && high - low > self.slack().max(1)
+    }
+}
+
+/// A replica in the order of sizes. The middle part mixes equal partitions, so that a broker does not get one topic's only.
+pub(super) type Replica = (i64, u32, usize);
+
+/// The replicas of all brokers while they are planned. Brokers and partitions are indexes.
+#[derive(Debug)]
+pub(super) struct Layout {
+    ids: Vec<NodeId>,
+    racks: Vec<usize>,
+    pub(super) roles: Vec<Role>,
+    pub(super) open: Vec<usize>,
+    /// The replicas of all partitions in a row, and where those of each partition begin.
+    slots: Vec<usize>,
+    starts: Vec<usize>,
+    sizes: Vec<i64>,
+    /// Whether all replicas of a partition are on open brokers.
+    is_movable: Vec<bool>,
+    /// The movable replicas of each broker.
+    pub(super) held: Vec<BTreeSet<Replica>>,
+    /// The pairs of a broker and a rack to which none of its replicas can move, as far as they are known.
+    blocked: BTreeSet<(usize, usize)>,
+    pub(super) bytes: Vec<i64>,
+    pub(super) counts: Vec<i64>,
+}
+
+impl Layout {
+    fn new(brokers: &[Broker], partitions: &[Partition]) -> Layout {
+        let mut all: BTreeMap<NodeId, (Option<&str>, Role)> =
+            brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
+        for id in partitions.iter().flat_map(|partition| &partition.replicas) {
+            all.entry(*id).or_insert((None, Role::Closed));
+        }
+        let names: Vec<Option<&str>> = all.values().map(|(rack, _)| *rack).collect();
+        let roles: Vec<Role> = all.values().map(|(_, role)| *role).collect();
+        let mut layout = Layout {
+            ids: all.keys().copied().collect(),
+            racks: names.iter().map(|rack| names.iter().position(|other| other == rack).unwrap_or(0)).collect(),
+            open: (0..roles.len()).filter(|broker| roles[*broker] == Role::Open).collect(),
+            slots: Vec::new(),
+            starts: vec![0],
+            // The sizes come from brokers. With this limit their sums cannot overflow.
+            sizes: {
+                let replicas: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
+                let most = i64::MAX as u64 / 4 / (replicas as u64 + 1);
+                partitions.iter().map(|partition| partition.bytes.min(most) as i64).collect()
+            },
+            is_movable: Vec::new(),
+            held: Vec::new(),
+            blocked: BTreeSet::new(),
+            bytes: vec![0; roles.len()],
+            counts: vec![0; roles.len()],
+            roles,
+        };
+        let mut held: Vec<Vec<Replica>> = vec![Vec::new(); layout.ids.len()];
+        for (index, partition) in partitions.iter().enumerate() {
+            let start = layout.slots.len();
+            layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
+            layout.starts.push(layout.slots.len());
+            let is_movable = layout.slots[start..].iter().all(|broker| layout.roles[*broker] == Role::Open);
+            layout.is_movable.push(is_movable);
+            let sized = layout.sized(index);
+            for broker in &layout.slots[start..] {
+                layout.bytes[*broker] += layout.sizes[index];
+                layout.counts[*broker] += 1;
+                held[*broker].extend(is_movable.then_some(sized));
+            }
+        }
+        layout.held = held.into_iter().map(BTreeSet::from_iter).collect();
+        layout
+    }
+
+    fn sized(&self, partition: usize) -> Replica {
+        (self.sizes[partition], (partition as u32).wrapping_mul(0x9e37_79b9), partition)
+    }
+
+    pub(super) fn replicas(&self, partition: usize) -> &[usize] {
+        &self.slots[self.starts[partition]..self.starts[partition + 1]]
+    }
+
+    pub(super) fn replicas_mut(&mut self, partition: usize) -> &mut [usize] {
+        &mut self.slots[self.starts[partition]..self.starts[partition + 1]]
+    }
+
+    pub(super) fn band(&self, values: &[i64]) -> Band {
+        let total = self.open.iter().map(|broker| i128::from(values[*broker])).sum();
+        Band { total, brokers: self.open.len().max(1) as i128 }
+    }
+
+    /// Returns whether all open brokers are within 10 % of the mean.
+    pub(super) fn is_even(&self, values: &[i64]) -> bool {
+        let band = self.band(values);
+        self.open.iter().all(|broker| band.excess(values[*broker], EVEN) == 0)
+    }
+
+    /// Returns whether a replica can move, and the partition stays in as many racks.
+    pub(super) fn may_shift(&self, partition: usize, from: usize, to: usize) -> bool {
+        !self.replicas(partition).contains(&to) && self.keeps_racks(partition, from, self.racks[to])
+    }
+
+    fn keeps_racks(&self, partition: usize, from: usize, rack: usize) -> bool {
+        let replicas = self.replicas(partition);
+        let has_other_in = |rack: usize| replicas.iter().any(|other| *other != from && self.racks[*other] == rack);
+        !has_other_in(rack) || has_other_in(self.racks[from])
+    }
+
+    /// Returns whether the racks let no replica of `from` move to `to`. That takes a pass over all of them, so it is kept.
+    pub(super) fn is_blocked(&mut self, from: usize, to: usize) -> bool {
+        let rack = self.racks[to];
+        let is_blocked = self.blocked.contains(&(from, rack))
+            || !self.held[from].iter().any(|(_, _, partition)| self.keeps_racks(*partition, from, rack));
+        if is_blocked {
+            self.blocked.insert((from, rack));
+        }
+        is_blocked
+    }
+
+    /// Moves a replica. It keeps its position in the list.
+    pub(super) fn shift(&mut self, partition: usize, from: usize, to: usize) {
+        let sized = self.sized(partition);
+        if let Some(slot) = self.replicas_mut(partition).iter_mut().find(|slot| **slot == from) {
+            *slot = to;
+        }
+        if self.held[from].remove(&sized) {
+            self.held[to].insert(sized);
+        }
+        let stays_in_rack = self.racks[from] == self.racks[to];
+        self.blocked.retain(|(broker, _)| stays_in_rack && *broker != to);
+        self.bytes[from] -= sized.0;
+        self.bytes[to] += sized.0;
+        self.counts[from] -= 1;
+        self.counts[to] += 1;
+    }
+
+    /// Returns the broker for a replica of a leaving broker. After the rack, it prefers a broker that lacks bytes, then
+    /// the one with the fewest replicas among those with room, then the one with the fewest bytes.
+    fn successor(&self, partition: usize, band: &Band) -> Option<usize> {
+        let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
+        let (least, most) = (band.mean() - band.slack(), band.mean() + band.slack());
+        let rank = |to: &usize| {
+            let staying = replicas.iter().filter(|other| self.roles[**other] != Role::Leaving);
+            let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
+            match self.bytes[*to] {
+                bytes if size > 0 && bytes < least => (in_rack, 0, bytes),
+                bytes if size == 0 || bytes + size <= most => (in_rack, 1, self.counts[*to]),
+                bytes => (in_rack, 2, bytes),
+            }
+        };
+        self.open.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
+    }
+
+    fn plan(&self, partitions: &[Partition]) -> Plan {
+        let racks = |ids: &[NodeId]| {
+            let brokers = ids.iter().filter_map(|id| self.ids.binary_search(id).ok());
+            brokers.map(|broker| self.racks[broker]).collect::<BTreeSet<_>>().len()
+        };
+        let mut plan = Plan { is_even: self.is_even(&self.bytes), ..Plan::default() };
+        for (index, partition) in partitions.iter().enumerate() {
+            let ids = || self.replicas(index).iter().map(|broker| self.ids[*broker]);
+            if !ids().eq(partition.replicas.iter().copied()) {
+                let target: Vec<NodeId> = ids().collect();
+                plan.fewer_racks += usize::from(racks(&target) < racks(&partition.replicas));
+                plan.moves.push((index, target));
+            }
+        }
+        plan
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,193 @@
+//! The properties of plans.
+
+use proptest::prelude::*;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use strandline_common::clock::SystemClock;
+
+use super::*;
+
+/// Returns open brokers from id 0, with these racks.
+fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<Broker> {
+    (0..).zip(racks).map(|(id, rack)| Broker { id, rack: Some(rack.to_string()), role: Role::Open }).collect()
+}
+
+/// Returns partitions of these sizes, with consecutive replicas on the first `used` brokers.
+fn striped(sizes: impl IntoIterator<Item = u64>, factor: NodeId, used: NodeId) -> Vec<Partition> {
+    let partition =
+        |(first, bytes)| Partition { replicas: (first..first + factor).map(|id| id % used).collect(), bytes };
+    (0..).zip(sizes).map(partition).collect()
+}
+
+fn applied(partitions: &[Partition], plan: &Plan) -> Vec<Partition> {
+    let mut after = partitions.to_vec();
+    for (index, target) in &plan.moves {
+        after[*index].replicas.clone_from(target);
+    }
+    after
+}
+
+fn sums(brokers: &[Broker], partitions: &[Partition], of: impl Fn(&Partition, NodeId) -> u64) -> Vec<u64> {
+    brokers.iter().map(|broker| partitions.iter().map(|partition| of(partition, broker.id)).sum()).collect()
+}
+
+fn bytes(partition: &Partition, id: NodeId) -> u64 {
+    partition.bytes * replicas(partition, id)
+}
+
+fn replicas(partition: &Partition, id: NodeId) -> u64 {
+    partition.replicas.contains(&id).into()
+}
+
+fn leaders(partition: &Partition, id: NodeId) -> u64 {
+    (partition.replicas[0] == id).into()
+}
+
+/// Returns the mean, and the largest distance from it.
+fn spread(values: &[u64]) -> (f64, f64) {
+    let mean = values.iter().sum::<u64>() as f64 / values.len() as f64;
+    (mean, values.iter().map(|value| (*value as f64 - mean).abs()).fold(0.0, f64::max))
+}
+
+fn racks(brokers: &[Broker], replicas: &[NodeId]) -> usize {
+    replicas.iter().map(|id| &brokers[*id as usize].rack).collect::<BTreeSet<_>>().len()
+}
+
+/// Returns the sum of `of` over all new replicas.
+fn copied(before: &[Partition], plan: &Plan, of: impl Fn(&Partition) -> u64) -> u64 {
+    let new = |(index, target): &(usize, Vec<NodeId>)| {
+        of(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
+    };
+    plan.moves.iter().map(new).sum()
+}
+
+/// Any cluster with at most this many racks, whose last brokers may be empty.
+fn clusters(racks: usize) -> impl Strategy<Value = (Vec<Broker>, Vec<Partition>)> {
+    let size = prop_oneof![Just(0), 1..1_000_u64, 900..1_000_u64, 1..20_000_u64];
+    let partitions = prop::collection::vec((size, 1..4_usize), 0..120);
+    (prop::collection::vec(0..racks, 1..9), 1..9_usize, partitions, any::<u64>()).prop_map(
+        |(racks, used, sizes, seed)| {
+            let mut ids: Vec<NodeId> = (0..).take(used.min(racks.len())).collect();
+            let mut random = StdRng::seed_from_u64(seed);
+            let partition = |(bytes, factor)| {
+                ids.shuffle(&mut random);
+                Partition { replicas: ids.iter().copied().take(factor).collect(), bytes }
+            };
+            (brokers(racks), sizes.into_iter().map(partition).collect())
+        },
+    )
+}
+
+proptest! {
+    #[test]
+    fn a_balance_keeps_factors_and_racks_and_is_final((mut brokers, before) in clusters(4), closed in 0..20_usize) {
+        if let Some(broker) = brokers.get_mut(closed) {
+            broker.role = Role::Closed;
+        }
+        let plan = balance(&brokers, &before);
+        for (index, target) in &plan.moves {
+            let old = &before[*index].replicas;
+            prop_assert_eq!((target.len(), target.iter().collect::<BTreeSet<_>>().len()), (old.len(), old.len()));
+            prop_assert!(racks(&brokers, target) >= racks(&brokers, old));
+            prop_assert!(!target.iter().chain(old).any(|id| *id as usize == closed));
+        }
+        prop_assert_eq!(balance(&brokers, &applied(&before, &plan)).moves, []);
+    }
+
+    #[test]
+    fn bytes_end_even_as_far_as_the_largest_partition_allows((brokers, before) in clusters(1)) {
+        let plan = balance(&brokers, &before);
+        let (mean, distance) = spread(&sums(&brokers, &applied(&before, &plan), bytes));
+        let largest = before.iter().map(|partition| partition.bytes).max().unwrap_or(0) as f64;
+        prop_assert!(distance <= (0.1 * mean).max(largest + 0.05 * mean) + 1.0, "{distance} from {mean}");
+        prop_assert!((distance - 0.1 * mean).abs() < 1e-6 || plan.is_even == (distance < 0.1 * mean));
+    }
+
+    #[test]
+    fn new_brokers_get_their_share_with_few_moves(
+        sizes in prop::collection::vec(500..1_500_u64, 200..300), old in 3..6, new in 1..4_usize,
+    ) {
+        let (brokers, before) = (brokers(vec![0; old as usize + new]), striped(sizes, 3, old));
+        let plan = balance(&brokers, &before);
+        let after = applied(&before, &plan);
+        for quantity in [bytes, replicas, leaders] {
+            let (mean, distance) = spread(&sums(&brokers, &after, quantity));
+            prop_assert!(distance <= 0.1 * mean, "{distance} from {mean}");
+        }
+        let share = spread(&sums(&brokers, &before, bytes)).0 * new as f64;
+        prop_assert!(copied(&before, &plan, |partition| partition.bytes) as f64 <= 1.1 * share);
+    }
+
+    #[test]
+    fn a_drain_moves_exactly_the_replicas_of_its_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
+        brokers.iter_mut().take(count).for_each(|broker| broker.role = Role::Leaving);
+        let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
+        let going = |partition: &Partition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
+        let plan = match drain(&brokers, &before) {
+            Ok(plan) => plan,
+            Err(TooFewBrokers { partition }) => {
+                prop_assert!(before[partition].replicas.len() > remaining.len());
+                return Ok(());
+            }
+        };
+        let (after, mut fewer_racks) = (applied(&before, &plan), 0);
+        for (old, new) in before.iter().zip(&after) {
+            prop_assert_eq!((going(new), new.replicas.iter().collect::<BTreeSet<_>>().len()), (0, old.replicas.len()));
+            prop_assert!(going(old) > 0 || old == new);
+            let (had, has) = (racks(&brokers, &old.replicas), racks(&brokers, &new.replicas));
+            prop_assert!(has >= had.min(racks(&brokers, &remaining)), "{old:?} {new:?}");
+            fewer_racks += usize::from(has < had);
+        }
+        prop_assert_eq!(plan.fewer_racks, fewer_racks);
+        prop_assert_eq!(copied(&before, &plan, |_| 1), before.iter().map(going).sum::<usize>() as u64);
+        prop_assert_eq!(drain(&brokers, &after).map(|plan| plan.moves), Ok(Vec::new()));
+    }
+}
+
+#[test]
+fn a_drain_of_an_even_cluster_leaves_it_even() {
+    let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
+    brokers[5].role = Role::Leaving;
+    let after = applied(&before, &drain(&brokers, &before).unwrap());
+    for quantity in [bytes, replicas, leaders] {
+        let (mean, distance) = spread(&sums(&brokers[..5], &after, quantity));
+        assert!(distance <= 0.1 * mean, "{distance} from {mean}");
+    }
+}
+
+#[test]
+fn two_replicas_are_exchanged_if_no_single_one_fits() {
+    let on = |id, bytes| Partition { replicas: vec![id], bytes };
+    let (brokers, before) = (brokers([0, 0]), [on(0, 600), on(0, 600), on(1, 400), on(1, 400)]);
+    assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), bytes), [1_000, 1_000]);
+}
+
+#[test]
+fn the_lead_passes_along_a_chain_of_brokers() {
+    let on = |replicas: [NodeId; 2]| Partition { replicas: replicas.to_vec(), bytes: 0 };
+    let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
+    let mut layout = Layout::new(&brokers, &before);
+    layout.even_leaders(&[true; 3]);
+    assert_eq!(sums(&brokers, &applied(&before, &layout.plan(&before)), leaders), [1, 1, 1]);
+}
+
+#[test]
+fn absurd_sizes_do_not_overflow() {
+    let (brokers, before) = (brokers([0; 4]), striped([u64::MAX; 12], 3, 3));
+    assert_eq!(sums(&brokers, &applied(&before, &balance(&brokers, &before)), replicas), [9; 4]);
+}
+
+/// Only an optimized build is held to the time: `cargo test --release -p strandline-client large_cluster -- --nocapture`.
+#[test]
+fn a_large_cluster_is_planned_in_a_second() {
+    let (mut random, clock) = (StdRng::seed_from_u64(1), SystemClock::shared());
+    let sizes: Vec<u64> = (0..100_000).map(|_| 1 << random.random_range(10..30)).collect();
+    let (brokers, before) = (brokers((0..30).map(|id| id % 3)), striped(sizes, 3, 24));
+    let began = clock.monotonic();
+    let plan = balance(&brokers, &before);
+    let took = clock.monotonic() - began;
+    println!("{} moves in {took:?}", plan.moves.len());
+    assert!(plan.is_even && plan.fewer_racks == 0 && copied(&before, &plan, |_| 1) <= 66_000);
+    assert!(cfg!(debug_assertions) || took.as_secs_f64() < 1.0, "{took:?}");
+}

@@ -1,0 +1,166 @@
+//! The planner's steps that even out bytes and replicas, between two brokers at a time.
+//!
+//! A step for bytes brings two brokers closer, of which one is outside the band around the mean. A step for replicas does
+//! the same for their counts, and takes no broker further outside the band of bytes. So the steps cannot form a cycle.
+
+use std::collections::BTreeSet;
+
+use super::plan::{AIM, Band, EVEN, Layout, Replica};
+
+/// How far a transfer may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Until one of the two brokers is at the mean. No replica then passes through a third broker.
+    ToMean,
+    /// Until both are equal, if racks or large partitions leave no other way.
+    ToEachOther,
+}
+
+impl Reach {
+    /// Returns the amount that a broker with `high` should give to one with `low`.
+    fn amount(self, band: &Band, high: i64, low: i64) -> i64 {
+        match self {
+            Reach::ToMean => (high - band.mean()).min(band.mean() - low),
+            Reach::ToEachOther => (high - low) / 2,
+        }
+    }
+}
+
+impl Layout {
+    /// Evens out the bytes, if they are uneven. Returns whether a replica has moved.
+    pub(super) fn even_bytes(&mut self) -> bool {
+        if self.is_even(&self.bytes) {
+            return false;
+        }
+        let (band, mut has_moved) = (self.band(&self.bytes), false);
+        loop {
+            let pairs = self.pairs(&self.bytes);
+            let mut sweep = |step: &dyn Fn(&mut Layout, usize, usize) -> bool| {
+                pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
+            };
+            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, Reach::ToMean))
+                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, Reach::ToEachOther))
+                || sweep(&|layout, from, to| layout.exchange(from, to, &band));
+            if !moves {
+                return has_moved;
+            }
+            has_moved = true;
+        }
+    }
+
+    /// Evens out the numbers of replicas, if they are uneven. Returns whether a replica has moved.
+    pub(super) fn even_replicas(&mut self) -> bool {
+        if self.is_even(&self.counts) {
+            return false;
+        }
+        let mut has_moved = false;
+        loop {
+            let pairs = self.pairs(&self.counts);
+            let mut sweep = |reach| pairs.iter().filter(|(from, to)| self.give_replicas(*from, *to, reach)).count() > 0;
+            if !(sweep(Reach::ToMean) || sweep(Reach::ToEachOther)) {
+                return has_moved;
+            }
+            has_moved = true;
+        }
+    }
+
+    /// Returns all pairs of a broker and one with less, those with the largest difference first.
+    fn pairs(&self, values: &[i64]) -> Vec<(usize, usize)> {
+        let all = self.open.iter().flat_map(|from| self.open.iter().map(|to| (*from, *to)));
+        let mut pairs: Vec<(usize, usize)> = all.filter(|(from, to)| values[*from] > values[*to]).collect();
+        pairs.sort_by_key(|(from, to)| values[*to] - values[*from]);
+        pairs
+    }
+
+    /// Returns the replicas with `least` to `most` bytes that can move between two brokers, the smallest first.
+    fn candidates(&mut self, from: usize, to: usize, least: i64, most: i64) -> Vec<Replica> {
+        if self.is_blocked(from, to) {
+            return Vec::new();
+        }
+        let fitting = self.held[from].range((least, 0, 0)..).take_while(|(size, ..)| *size <= most);
+        fitting.filter(|(_, _, partition)| self.may_shift(*partition, from, to)).copied().collect()
+    }
+
+    fn give_bytes(&mut self, from: usize, to: usize, band: &Band, reach: Reach) -> bool {
+        // The bytes to give, and the largest replica that is worth its move.
+        let wanted = |layout: &Layout| {
+            let (high, low) = (layout.bytes[from], layout.bytes[to]);
+            let (amount, most) = (reach.amount(band, high, low), high - low - band.slack().max(1));
+            let most = if reach == Reach::ToMean { most.min(amount + band.slack()) } else { most };
+            (amount > 0 && band.calls_for(high, low, AIM)).then_some((amount, most))
+        };
+        let Some((_, most)) = wanted(self) else { return false };
+        let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, most));
+        let (counts, mut has_moved) = (self.band(&self.counts), false);
+        while let Some((amount, most)) = wanted(self) {
+            // With replicas of this size, the counts become even together with the bytes.
+            let ideal = amount / reach.amount(&counts, self.counts[from], self.counts[to]).max(1);
+            let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= most);
+            let Some(&best) = at_least.or_else(|| candidates.range(..(most + 1, 0, 0)).next_back()) else { break };
+            candidates.remove(&best);
+            self.shift(best.2, from, to);
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    /// Exchanges a larger replica for a smaller one, if no single replica fits.
+    fn exchange(&mut self, from: usize, to: usize, band: &Band) -> bool {
+        if !band.calls_for(self.bytes[from], self.bytes[to], EVEN) {
+            return false;
+        }
+        let gap = self.bytes[from] - self.bytes[to];
+        let useful = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
+        let larger = self.candidates(from, to, *useful.start(), i64::MAX);
+        if larger.is_empty() {
+            return false;
+        }
+        let smaller = self.candidates(to, from, 1, i64::MAX);
+        let best = larger
+            .iter()
+            .flat_map(|large| {
+                let at = smaller.partition_point(|(size, ..)| *size < large.0 - gap / 2);
+                smaller[at.saturating_sub(1)..].iter().take(2).map(move |small| (large.0 - small.0, large.2, small.2))
+            })
+            .filter(|(difference, ..)| useful.contains(difference))
+            .min_by_key(|(difference, ..)| (gap - 2 * difference).abs());
+        let Some((_, large, small)) = best else { return false };
+        self.shift(large, from, to);
+        self.shift(small, to, from);
+        true
+    }
+
+    /// Moves the smallest replicas, which cost least.
+    fn give_replicas(&mut self, from: usize, to: usize, reach: Reach) -> bool {
+        let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
+        let is_wanted = |layout: &Layout| {
+            let (high, low) = (layout.counts[from], layout.counts[to]);
+            reach.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
+        };
+        // A broker may end anywhere in the band, but not further from it than before.
+        let room = |layout: &Layout| {
+            let keeps = |broker: usize, change: i64| {
+                bytes.excess(layout.bytes[broker] + change, AIM) <= bytes.excess(layout.bytes[broker], AIM)
+            };
+            let (mut fits, mut too_much) = (0, layout.bytes[from] + 1);
+            while too_much - fits > 1 {
+                let size = fits + (too_much - fits) / 2;
+                *(if keeps(from, -size) && keeps(to, size) { &mut fits } else { &mut too_much }) = size;
+            }
+            fits
+        };
+        if !is_wanted(self) {
+            return false;
+        }
+        let mut has_moved = false;
+        let most = room(self);
+        for (size, _, partition) in self.candidates(from, to, 0, most) {
+            if !is_wanted(self) || size > 0 && size > room(self) {
+                break;
+            }
+            self.shift(partition, from, to);
+            has_moved = true;
+        }
+        has_moved
+    }
+}

@@ -1,0 +1,232 @@
+//! The steps by which a node leaves a cluster: its cordon, the end of its vote, and the end of its registration.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
+use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
+
+use super::configs::{Alteration, Resource};
+use super::quorum::{Quorum, QuorumReplica};
+use super::{Admin, outcome};
+use crate::{ClientError, Result, offsets};
+
+const CORDONED: &str = "cordoned.log.dirs";
+/// How often to check the brokers or the voters again.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// A voter counts as lost if the leader has had no contact with it for this long. It is also how long to wait for it.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// What has happened to the vote of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Vote {
+    /// It had none.
+    None,
+    /// It was removed, or would be. These voters remain.
+    Removed(Vec<NodeId>),
+    /// It stays, for this reason.
+    Kept(&'static str),
+}
+
+impl Vote {
+    /// Returns a sentence about it, if there is anything to report.
+    pub fn note(&self, id: NodeId) -> Option<String> {
+        match self {
+            Vote::None => None,
+            Vote::Removed(voters) => {
+                Some(format!("node {id} loses its vote in the metadata quorum: the voters are then {voters:?}"))
+            }
+            Vote::Kept(why) => Some(format!("node {id} keeps its vote in the metadata quorum, because {why}")),
+        }
+    }
+}
+
+impl Admin {
+    /// Lets a running broker get no new replicas, or ends that (`cordoned.log.dirs`).
+    ///
+    /// # Errors
+    /// BROKER_NOT_AVAILABLE if it does not run, because only a broker itself can change its configs. The errors of the
+    /// request.
+    pub async fn cordon(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
+        self.with_running_brokers(|| async move {
+            if !self.running_brokers().await?.contains(&id) {
+                return Err(ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, format!("{CORDONED} of broker {id}")));
+            }
+            // An empty list also overrides the broker's properties.
+            let change = Alteration::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
+            let each = self.alter_configs(&[(Resource::Broker(Some(id)), vec![change])], false).await?;
+            each.into_iter().try_for_each(|(_, result)| result)
+        })
+        .await
+    }
+
+    /// Cordons a broker. Returns a note if it is down, or if the cluster is too old for that.
+    pub(super) async fn cordon_if_possible(&self, id: NodeId) -> Result<Option<String>> {
+        let Err(error) = self.cordon(id, true).await else { return Ok(None) };
+        let why = match error.code() {
+            Some(ErrorCode::BROKER_NOT_AVAILABLE) => "it is down".to_owned(),
+            Some(ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST) => error.to_string(),
+            _ => return Err(error),
+        };
+        Ok(Some(format!("broker {id} is not cordoned, so it may get replicas of new topics: {why}")))
+    }
+
+    /// Removes the vote of a node, unless the quorum would then lack a majority. With `dry_run` nothing changes.
+    ///
+    /// # Errors
+    /// The errors of the requests.
+    pub async fn retire_voter(&self, id: NodeId, dry_run: bool) -> Result<Vote> {
+        let clock = &self.network.connector().clock;
+        let deadline = clock.monotonic() + SILENCE;
+        let (voter, others) = loop {
+            let quorum = match self.describe_quorum().await {
+                // The cluster has no quorum of this kind.
+                Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vote::None),
+                quorum => quorum?,
+            };
+            let Some(voter) = quorum.voters.iter().find(|voter| voter.id == id).cloned() else { return Ok(Vote::None) };
+            let others: Vec<NodeId> = quorum.voters.iter().map(|voter| voter.id).filter(|other| *other != id).collect();
+            if others.is_empty() {
+                return Ok(Vote::Kept("it is the only voter: add another one first"));
+            }
+            let brokers = self.describe_brokers().await?;
+            let fenced: Vec<NodeId> = brokers.iter().filter(|one| one.is_fenced).map(|one| one.broker.id).collect();
+            if has_majority_without(&quorum, id, &fenced) {
+                break (voter, others);
+            }
+            // A new leader has not had contact with the voters yet.
+            if clock.monotonic() > deadline {
+                return Ok(Vote::Kept("too few of the other voters run: start them first"));
+            }
+            clock.sleep(ASK_AGAIN).await;
+        };
+        if dry_run {
+            return Ok(Vote::Removed(others));
+        }
+        match offsets::retrying(&self.network, self.timeout, || self.remove_voter(id, voter.directory_id)).await {
+            Ok(()) => Ok(Vote::Removed(others)),
+            // The response to an earlier attempt was lost.
+            Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => Ok(Vote::Removed(others)),
+            Err(error) if is_unsupported(&error) => Ok(Vote::Kept("the voters of this cluster are fixed")),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Removes the registrations of a node that is stopped and has neither replicas nor a vote: as a broker, and as a
+    /// controller.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] if it runs, has replicas or has a vote; BROKER_ID_NOT_REGISTERED if it has no
+    /// registration. The errors of the requests.
+    pub async fn unregister(&self, id: NodeId) -> Result<()> {
+        let refuse = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
+        let topics = self.list_topics(true).await?;
+        let replicas =
+            topics.iter().flat_map(|topic| &topic.partitions).filter(|one| one.replicas.contains(&id)).count();
+        if replicas > 0 {
+            return refuse(format!("it has {replicas} replicas, so drain it first"));
+        }
+        if self.describe_quorum().await?.voters.iter().any(|voter| voter.id == id) {
+            return refuse("it is a voter, so drain it or remove its vote first".to_owned());
+        }
+        if self.running_brokers().await?.contains(&id) {
+            return refuse("it runs, so stop it first".to_owned());
+        }
+        match self.forget_node(id).await? {
+            true => Ok(()),
+            false => Err(ClientError::kafka(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("unregister node {id}"))),
+        }
+    }
+
+    /// Removes the registrations of a node without a check (UnregisterBroker, UnregisterController). Returns whether it had
+    /// one.
+    ///
+    /// # Errors
+    /// The errors of the requests.
+    pub async fn forget_node(&self, id: NodeId) -> Result<bool> {
+        let context = || format!("unregister node {id}");
+        let request = UnregisterBrokerRequest { broker_id: id };
+        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let was_broker = response.error_code != ErrorCode::BROKER_ID_NOT_REGISTERED;
+        if was_broker {
+            outcome(response.error_code, response.error_message.as_ref(), context, ())?;
+        }
+        let request = UnregisterControllerRequest { controller_id: id };
+        let response = self.ask_until(&request, |response| Some(response.error_code)).await;
+        match response.and_then(|response| outcome(response.error_code, response.error_message.as_ref(), context, ())) {
+            Ok(()) => Ok(true),
+            Err(error) if error.code() == Some(ErrorCode::CONTROLLER_ID_NOT_REGISTERED) => Ok(was_broker),
+            Err(error) if was_broker && is_unsupported(&error) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the brokers that serve clients.
+    pub(super) async fn running_brokers(&self) -> Result<BTreeSet<NodeId>> {
+        Ok(self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect())
+    }
+
+    /// Runs a step that sends requests to single brokers. If a broker dies or starts meanwhile, the step begins again,
+    /// because a request to a dead broker would be repeated until its timeout.
+    pub(super) async fn with_running_brokers<T, F>(&self, step: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        loop {
+            let before = self.running_brokers().await?;
+            tokio::select! {
+                done = Box::pin(step()) => return done,
+                changed = self.until_brokers_differ(before) => changed?,
+            }
+        }
+    }
+
+    async fn until_brokers_differ(&self, before: BTreeSet<NodeId>) -> Result<()> {
+        loop {
+            self.network.connector().clock.sleep(ASK_AGAIN).await;
+            if self.running_brokers().await? != before {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error, ClientError::UnsupportedVersion { .. }) || error.code() == Some(ErrorCode::UNSUPPORTED_VERSION)
+}
+
+/// Returns whether a majority of the voters besides `id` runs.
+fn has_majority_without(quorum: &Quorum, id: NodeId, fenced: &[NodeId]) -> bool {
+    let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
+    let is_recent = |fetch: i64| newest - fetch < SILENCE.as_millis() as i64;
+    let runs = |voter: &&QuorumReplica| {
+        voter.id == quorum.leader || voter.last_fetch.is_some_and(is_recent) && !fenced.contains(&voter.id)
+    };
+    let others = || quorum.voters.iter().filter(|voter| voter.id != id);
+    others().filter(runs).count() * 2 > others().count()
+}
+
+#[cfg(test)]
+mod tests {
+    use strandline_common::ids::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_vote_goes_only_if_most_other_voters_run() {
+        let quorum = |last_of_3| {
+            let voter =
+                |id, last_fetch| QuorumReplica { id, directory_id: Uuid::ZERO, log_end_offset: None, last_fetch };
+            let voters = vec![voter(1, Some(60_000)), voter(2, Some(59_900)), voter(3, last_of_3)];
+            Quorum { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() }
+        };
+        assert!(has_majority_without(&quorum(Some(59_000)), 2, &[]));
+        assert!(!has_majority_without(&quorum(Some(59_000)), 2, &[3]));
+        for last_of_3 in [Some(50_000), None] {
+            assert!(!has_majority_without(&quorum(last_of_3), 2, &[]));
+            assert!(has_majority_without(&quorum(last_of_3), 3, &[]));
+        }
+    }
+}

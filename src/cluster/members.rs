@@ -1,0 +1,126 @@
+//! The brokers of a cluster as a list that can change while others wait on its entries, and as a file.
+//!
+//! A data dir has the file `brokers.json` once a broker was added or removed: `{"brokers": [1, 2, 3], "voters": [1, 2, 3],
+//! "next": 4}`. Without it the ids are consecutive from 0, and the first ones vote.
+//!
+//! Crash: the file is replaced as a whole, after the cluster has changed. A broker that it lacks is not started, and one
+//! that it still has joins again without replicas.
+
+use std::io;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::{Deserialize, Serialize};
+use strandline_common::ids::NodeId;
+use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
+
+use super::local::{LocalError, Member, voters};
+
+const FILE: &str = "brokers.json";
+/// The largest size of that file.
+const LARGEST: usize = 1 << 20;
+
+/// The brokers in the order of their ids. A removed one stays in memory, because a caller may still refer to it.
+#[derive(Debug)]
+pub(super) struct Members {
+    member: Member,
+    is_removed: AtomicBool,
+    next: OnceLock<Box<Members>>,
+}
+
+impl Members {
+    /// Returns the list of these brokers; `None` if there is none.
+    pub(super) fn of(members: Vec<Member>) -> Option<Members> {
+        let mut members = members.into_iter();
+        let list = Members::one(members.next()?);
+        for member in members {
+            list.push(member);
+        }
+        Some(list)
+    }
+
+    fn one(member: Member) -> Members {
+        Members { member, is_removed: AtomicBool::new(false), next: OnceLock::new() }
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Members> {
+        std::iter::successors(Some(self), |entry| entry.next.get().map(|next| &**next))
+    }
+
+    /// Returns the current brokers.
+    pub(super) fn iter(&self) -> std::vec::IntoIter<&Member> {
+        let current = self.entries().filter(|entry| !entry.is_removed.load(Ordering::Acquire));
+        current.map(|entry| &entry.member).collect::<Vec<_>>().into_iter()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.iter().len()
+    }
+
+    /// Returns the current broker with the lowest id.
+    pub(super) fn first(&self) -> &Member {
+        self.iter().next().unwrap_or(&self.member)
+    }
+
+    /// Returns the broker that was the first one at the start, also if it was removed.
+    pub(super) fn original(&self) -> &Member {
+        &self.member
+    }
+
+    pub(super) fn push(&self, member: Member) {
+        let mut new = Box::new(Members::one(member));
+        // Another thread may append at the same time.
+        while let Err(refused) = self.entries().last().unwrap_or(self).next.set(new) {
+            new = refused;
+        }
+    }
+
+    pub(super) fn remove(&self, id: NodeId) {
+        self.entries()
+            .filter(|entry| entry.member.id == id)
+            .for_each(|entry| entry.is_removed.store(true, Ordering::Release));
+    }
+}
+
+/// The ids of a cluster's brokers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Roster {
+    pub(super) brokers: Vec<NodeId>,
+    pub(super) voters: Vec<NodeId>,
+    /// The id of the next new broker. No id is used twice, because the metadata keeps the configs of a removed broker.
+    pub(super) next: NodeId,
+}
+
+impl Roster {
+    /// Returns the roster of a new cluster with these brokers.
+    pub(super) fn of(brokers: Vec<NodeId>) -> Roster {
+        let voters = brokers.iter().copied().take(voters(brokers.len())).collect();
+        Roster { voters, next: brokers.iter().max().map_or(0, |id| id.saturating_add(1)), brokers }
+    }
+
+    /// Returns the roster in a data dir, which must have `count` brokers; without the file, that of a new cluster.
+    pub(super) fn read(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<Roster, LocalError> {
+        let path = data_dir.join(FILE);
+        let fail = |source| LocalError::DataDir { path: path.clone(), source };
+        let Some(bytes) = read_file(fs, &path, LARGEST).map_err(fail)? else {
+            return Ok(Roster::of((0..count).collect()));
+        };
+        let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| fail(io::Error::other(error)))?;
+        if usize::try_from(count) != Ok(roster.brokers.len()) {
+            let (dir, ids, have) = (data_dir.display(), &roster.brokers, roster.brokers.len());
+            return Err(LocalError::Members(format!(
+                "brokers is {count}, and {dir} has the brokers {ids:?}: it must be {have}"
+            )));
+        }
+        Ok(roster)
+    }
+
+    pub(super) fn write(&self, fs: &dyn FileSystem, data_dir: &Path, is_durable: bool) -> Result<(), LocalError> {
+        let (path, durability) = (data_dir.join(FILE), if is_durable { Durability::Synced } else { Durability::Lazy });
+        let written = serde_json::to_vec(self)
+            .map_err(io::Error::other)
+            .and_then(|bytes| replace_file(fs, &path, &bytes, durability));
+        written.map_err(|source| LocalError::DataDir { path, source })
+    }
+}

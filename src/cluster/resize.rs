@@ -1,0 +1,158 @@
+//! Adds brokers to a running cluster, and removes them.
+//!
+//! ```text
+//! add      starts a broker with the next id and free ports. It gets a vote if a cluster of this size has more voters
+//! remove   drains the broker, gives its vote to another one, stops it, unregisters it, and deletes its folder
+//! ```
+
+use std::path::PathBuf;
+
+use strandline_client::admin::Admin;
+use strandline_client::admin::balance::{MoveOptions, Report};
+use strandline_client::admin::nodes::Vote;
+use strandline_client::admin::quorum::NewVoter;
+use strandline_client::offsets::retrying;
+use strandline_common::ids::NodeId;
+use strandline_controller::Voter;
+use strandline_protocol::ErrorCode;
+
+use super::access::CONTROLLERS;
+use super::fork::in_place;
+use super::local::{LocalCluster, LocalError, Member, format, voters};
+use super::members::Roster;
+use super::orders::Order;
+use super::runner::BrokerState;
+
+impl LocalCluster {
+    /// Starts one more broker, and returns its id. It has the cluster's settings and these `configs`, and no replicas yet.
+    /// `admin` is a client of this cluster.
+    ///
+    /// # Errors
+    /// [`LocalError::Members`] for a cluster that was started with one broker, [`LocalError::Start`],
+    /// [`LocalError::DataDir`], [`LocalError::Client`].
+    pub async fn add_broker(&self, admin: &Admin, configs: &[(String, String)]) -> Result<NodeId, LocalError> {
+        if self.members.len() == 1 {
+            let sentence =
+                "a single broker has no listener for other brokers: start the cluster with brokers=2 or more";
+            return Err(LocalError::Members(sentence.to_owned()));
+        }
+        let mut next = self.next_id.lock().await;
+        let (id, template, cluster_id) = (*next, self.members.original(), self.cluster_id()?);
+        let dir = self.data_dir().join(format!("broker-{id}"));
+        let mut settings = template.settings.on_free_ports(&dir);
+        settings.set("node.id", &id.to_string());
+        configs.iter().for_each(|(key, value)| settings.set(key, value));
+        let runner = template.runner.sibling(&settings, id);
+        let mut member = Member::new(id, settings, runner);
+        let bound = member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))?;
+        in_place(|| format(self.file_system().as_ref(), &[(id, dir)], Some(cluster_id)))?;
+        member.keep_addresses(&bound);
+        *next = id.saturating_add(1);
+        let ports: Vec<(u16, NodeId)> = bound.ports.iter().map(|port| (*port, id)).collect();
+        self.ports.lock().extend_from_slice(&ports);
+        for other in self.members.iter() {
+            other.runner.send(Order::Ports(ports.clone())).await;
+        }
+        self.members.push(member);
+        if let Err(error) = self.start_new(id).await {
+            self.members.remove(id);
+            return Err(error);
+        }
+        let promoted = self.fill_voters(admin, None).await;
+        self.write_roster(*next)?;
+        self.send_to_all(&Order::UntilActive(id)).await;
+        promoted.map(|()| id)
+    }
+
+    async fn start_new(&self, id: NodeId) -> Result<(), LocalError> {
+        let member = self.member(id)?;
+        let _turn = member.turn.lock().await;
+        let started = member.runner.start(&self.birth().await).await;
+        match &started {
+            Ok(addresses) => member.bootstrap.lock().clone_from(addresses),
+            Err(_) => member.runner.kill().await,
+        }
+        self.changes.send_replace(());
+        started.map(drop).map_err(|source| member.failed(source))
+    }
+
+    /// Moves all replicas of a broker to others, and removes it with its data. It may be down. A call that was interrupted
+    /// can be repeated.
+    ///
+    /// # Errors
+    /// [`LocalError::Members`] if fewer than two brokers would remain, or no majority of voters; [`LocalError::Client`] with
+    /// the errors of a drain; [`LocalError::Unknown`], [`LocalError::State`], [`LocalError::Stop`], [`LocalError::DataDir`].
+    pub async fn remove_broker(&self, admin: &Admin, id: NodeId, options: &MoveOptions) -> Result<Report, LocalError> {
+        let next = self.next_id.lock().await;
+        let member = self.member(id)?;
+        if self.members.len() <= 2 {
+            return Err(LocalError::Members(format!(
+                "broker {id} cannot be removed: at least two brokers must remain"
+            )));
+        }
+        if member.state() == BrokerState::Paused {
+            return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
+        }
+        let report = match admin.drain(&[id], true, options).await {
+            Err(error) if error.code() == Some(ErrorCode::BROKER_ID_NOT_REGISTERED) => Report::default(),
+            report => report?,
+        };
+        self.fill_voters(admin, Some(id)).await?;
+        if let Vote::Kept(why) = admin.retire_voter(id, false).await? {
+            return Err(LocalError::Members(format!("broker {id} is empty, and keeps its vote, because {why}")));
+        }
+        self.voters.lock().retain(|voter| voter.id != id);
+        self.write_roster(*next)?;
+        if member.state().is_up() {
+            self.stop_broker(id).await?;
+        }
+        self.doubt_unheard(admin.network());
+        admin.forget_node(id).await?;
+        let dir = self.log_dir(id).unwrap_or_default();
+        self.members.remove(id);
+        self.write_roster(*next)?;
+        in_place(|| self.file_system().remove_dir_all(&dir))
+            .map_err(|source| LocalError::DataDir { path: dir, source })?;
+        Ok(report)
+    }
+
+    /// Gives votes to running brokers, until a cluster without `leaving` has the voters of its size.
+    async fn fill_voters(&self, admin: &Admin, leaving: Option<NodeId>) -> Result<(), LocalError> {
+        let wanted = voters(self.members.len() - usize::from(leaving.is_some()));
+        let quorum = admin.describe_quorum().await?;
+        let mut count = quorum.voters.iter().filter(|voter| Some(voter.id) != leaving).count();
+        for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
+            let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
+            let Some((host, port)) = running.and_then(|member| member.controller.clone()).filter(|_| count < wanted)
+            else {
+                continue;
+            };
+            let (id, directory_id) = (observer.id, observer.directory_id);
+            let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
+            match retrying(admin.network(), admin.timeout(), || admin.add_voter(&voter)).await {
+                // The response to an earlier attempt was lost.
+                Err(error) if error.code() == Some(ErrorCode::DUPLICATE_VOTER) => {}
+                added => added?,
+            }
+            let mut known = self.voters.lock();
+            known.retain(|voter| voter.id != id);
+            known.push(Voter { id, directory_id, host, port });
+            count += 1;
+        }
+        Ok(())
+    }
+
+    fn write_roster(&self, next: NodeId) -> Result<(), LocalError> {
+        let voters = self.voters.lock().iter().map(|voter| voter.id).collect();
+        let (roster, is_durable) =
+            (Roster { brokers: self.ids(), voters, next }, self.members.first().settings.durable);
+        in_place(|| roster.write(self.file_system().as_ref(), &self.data_dir(), is_durable))
+    }
+
+    /// Returns the folder with the folders of several brokers.
+    fn data_dir(&self) -> PathBuf {
+        let mut dir = self.log_dir(self.members.first().id).unwrap_or_default();
+        dir.pop();
+        dir
+    }
+}

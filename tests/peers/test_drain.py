@@ -1,0 +1,69 @@
+"""Balance, drain and the unregistration of nodes with three brokers of Apache Kafka, and the same answers from ours."""
+
+import struct
+from collections import Counter
+
+import pytest
+
+import strandline as sl
+from support import wire
+from support.brokers import Broker
+from support.three import KafkaCluster
+from support.topics import create, fill
+from support.waiting import until
+
+
+def test_a_broker_of_kafka_is_drained_and_gets_its_share_again(three: KafkaCluster) -> None:
+    with sl.connect(three.bootstrap) as client:
+        admin = client.admin()
+        # Earlier tests are done with their topics. Internal topics stay, with fewer replicas than brokers remain.
+        admin.delete_topics(admin.list_topics())
+        until("they are deleted", lambda: not admin.list_topics())
+        topics = admin.describe_topics(admin.list_topics(internal=True))
+        internal = {(one.name, each.partition): each.replicas for one in topics for each in one.partitions}
+        admin.reassign({partition: nodes[:2] for partition, nodes in internal.items()}, timeout=200)
+        name = create(three.bootstrap, "drained", 6, replicas=2)
+        for partition in range(6):
+            fill(three.bootstrap, name, 20, partition)
+
+        def replicas() -> Counter[int]:
+            return Counter(node for each in admin.describe_topics([name])[0].partitions for node in each.replicas)
+
+        drained = admin.drain(3, keep_vote=True, throttle=50_000_000, timeout=200)
+        assert drained.before[3].replicas >= 4
+        assert drained.after[3] == (0, 0, 0)
+        until("the metadata shows it", lambda: replicas() == {1: 6, 2: 6})
+        assert admin.describe_configs(broker=3)["cordoned.log.dirs"].value == "*"
+        assert any("broker 3 is cordoned" in note for note in admin.balance(dry_run=True).notes)
+        with pytest.raises(sl.errors.InvalidReplicaAssignmentError, match="cordoned"):
+            admin.alter_partition_reassignments({(name, 0): [1, 3]})
+
+        admin.alter_configs(set={"cordoned.log.dirs": ""}, broker=3)
+        until("the controller knows", lambda: accepts(admin, name))
+        balanced = admin.balance(timeout=200)
+        assert balanced.after[3].replicas > 0
+        assert not any("throttle" in note for note in balanced.notes)
+        until("the metadata shows it", lambda: replicas()[3] > 0)
+        assert client.topic(name).scan().count() == 120
+        admin.reassign(internal, timeout=200)
+
+
+def accepts(admin: sl.Admin, topic: str) -> bool:
+    """Return whether broker 3 takes a replica."""
+    try:
+        admin.reassign({(topic, 0): [1, 3]})
+    except sl.errors.InvalidReplicaAssignmentError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(("node", "code"), [(1, 42), (99, 136)], ids=["a voter", "unknown"])
+def test_unregister_controller_is_refused_as_by_kafka(
+    three: KafkaCluster, strandline: Broker, node: int, code: int
+) -> None:
+    request = wire.request(94, 0, wire.i32(node) + b"\0", flexible=True)
+    for address in (three.bootstrap.split(",")[0], strandline.bootstrap):
+        reply = wire.ask(address, request, seconds=60)
+        assert isinstance(reply, bytes)
+        # The correlation id, the tagged fields and the throttle time come first.
+        assert struct.unpack_from(">h", reply, 9) == (code,), (address, reply)

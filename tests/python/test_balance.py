@@ -1,0 +1,314 @@
+"""Clusters that grow and shrink: balance, drain, cordons, and brokers that are added and removed."""
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline import errors
+from strandline.types import MoveProgress
+from support.waiting import until
+
+BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
+# At this rate a move of the records here does not end.
+CRAWL = 1
+
+
+@pytest.fixture
+def trio() -> Iterator[sl.Cluster]:
+    with sl.Cluster(brokers=3, replica_fetch_max_bytes=4096) as cluster:
+        yield cluster
+
+
+def filled(cluster: sl.Cluster, partitions: int = 12, factor: int = 2, name: str = "flights") -> sl.Topic:
+    """Create a topic with five batches of 2 kB in each partition."""
+    topic = cluster.create_topic(name, partitions=partitions, replication_factor=factor)
+    with cluster.producer() as producer:
+        for _ in range(5):
+            for partition in range(partitions):
+                producer.send(name, bytes(2000), partition=partition)
+            producer.flush()
+    return topic
+
+
+def replicas(topic: sl.Topic) -> Counter[int]:
+    return Counter(node for partition in topic.describe().partitions for node in partition.replicas)
+
+
+def command(cluster: sl.Cluster, *args: str) -> list[str]:
+    return [BINARY, "cluster", *args, "-b", cluster.bootstrap_servers]
+
+
+def run(cluster: sl.Cluster, *args: str, fails: int = 0) -> str:
+    """Run a command, and return its stdout, or its stderr if it should fail."""
+    done = subprocess.run(command(cluster, *args), capture_output=True, text=True, timeout=200, check=False)
+    assert done.returncode == fails, f"{args}: {done.returncode}\n{done.stdout}\n{done.stderr}"
+    return done.stderr if fails else done.stdout
+
+
+def quorum(cluster: sl.Cluster) -> tuple[list[int], list[int]]:
+    """Return the voters and the observers."""
+    nodes = json.loads(run(cluster, "status", "--json"))["quorum"]
+    observers = sorted(node["node"] for node in nodes if node["part"] == "observer")
+    return sorted(node["node"] for node in nodes if node["node"] not in observers), observers
+
+
+def is_throttled(cluster: sl.Cluster) -> bool:
+    admin = cluster.admin()
+    configs = [admin.describe_configs(topic=name) for name in admin.list_topics(internal=True)]
+    configs += [admin.describe_configs(broker=broker.id) for broker in cluster.brokers if broker.is_running]
+    return any(
+        "replication.throttled" in key and "DYNAMIC" in one.source for each in configs for key, one in each.items()
+    )
+
+
+def test_a_new_broker_gets_its_share_once(trio: sl.Cluster) -> None:
+    topic, admin, seen = filled(trio), trio.admin(), list[MoveProgress]()
+    assert admin.balance().moves == []
+    assert trio.add_broker().id == 3
+    planned = admin.balance(dry_run=True)
+    assert (planned.before[3], replicas(topic)[3]) == ((0, 0, 0), 0)
+    done = admin.balance(throttle=10_000_000, progress=seen.append)
+    assert done == planned
+    assert {load[1:] for load in done.after.values()} == {(6, 3)}
+    copied = sum(move.bytes for move in done.moves)
+    assert copied == done.after[3].bytes > 6 * 10_000
+    assert seen[-1] == (len(done.moves), len(done.moves), copied, copied, [])
+    leaders = {0: 3, 1: 3, 2: 3, 3: 3}
+    until("preferred replicas lead", lambda: Counter(one.leader for one in topic.describe().partitions) == leaders)
+    until("the throttle is gone", lambda: not is_throttled(trio))
+    assert admin.balance() == ([], done.after, done.after, [])
+    assert topic.scan().count() == 60
+
+
+def test_replicas_stay_in_different_racks() -> None:
+    with sl.Cluster(brokers=2, broker_rack="old") as cluster:
+        new = cluster.add_broker(broker_rack="new").id
+        topic = filled(cluster)
+        cluster.add_broker()
+        plan = cluster.admin().balance()
+        assert {node: load.replicas for node, load in plan.after.items()} == {0: 4, 1: 4, new: 12, 3: 4}
+        assert plan.notes == [
+            "bytes stay more than 10 % from even, because of the racks or the sizes of the partitions"
+        ]
+        assert replicas(topic)[new] == 12
+        assert cluster.admin().drain(new, dry_run=True).notes[0].startswith("12 partitions end in fewer racks")
+
+
+def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
+    topic = filled(trio)
+    planned = run(trio, "drain", "2", "--dry-run")
+    assert planned.split()[:5] == ["TOPIC", "PARTITION", "BEFORE", "AFTER", "BYTES"]
+    assert "DRY RUN of moving 8 partitions" in planned
+    assert (replicas(topic)[2], quorum(trio)) == (8, ([0, 1, 2], []))
+    assert "it has 8 replicas, so drain it first" in run(trio, "unregister", "2", fails=1)
+    drained = json.loads(run(trio, "drain", "2", "--keep-vote", "--json"))
+    assert (len(drained["moves"]), drained["brokers"][2]["after"]["replicas"]) == (8, 0)
+    assert "it is a voter" in run(trio, "unregister", "2", fails=1)
+    assert "Note: broker 2 is cordoned" in run(trio, "balance")
+    run(trio, "uncordon", "2")
+    until("it gets replicas", lambda: "Moved" in run(trio, "balance"))
+    assert "Note: node 2 loses its vote in the metadata quorum: the voters are then [0, 1]" in run(trio, "drain", "2")
+    assert "it runs, so stop it first" in run(trio, "unregister", "2", fails=1)
+    trio.brokers[2].stop()
+    until("it is fenced", lambda: len(trio.admin().describe_cluster().brokers) == 2)
+    run(trio, "unregister", "2")
+    assert quorum(trio) == ([0, 1], [])
+    assert "BROKER_ID_NOT_REGISTERED" in run(trio, "unregister", "2", fails=1)
+    assert (replicas(topic), topic.scan().count()) == ({0: 12, 1: 12}, 60)
+
+
+def test_a_drain_that_cannot_work_changes_nothing(trio: sl.Cluster) -> None:
+    admin = trio.admin()
+    trio.create_topic("wide", replication_factor=3)
+    with pytest.raises(errors.InvalidReplicationFactorError, match=r"wide-0 has 3 replicas, and only brokers \[0, 1\]"):
+        admin.drain(2)
+    with pytest.raises(errors.BrokerIdNotRegisteredError, match=r"drain broker 7.*the brokers are \[0, 1, 2\]"):
+        admin.drain([1, 7])
+    with pytest.raises(errors.InvalidRequestError, match="throttle is 0"):
+        admin.drain(2, throttle=0)
+    assert not admin.describe_configs(broker=2)["cordoned.log.dirs"].value
+    admin.delete_topic("wide")
+    trio.create_topic("single")
+    admin.reassign({("single", 0): [2]})
+    trio.brokers[2].stop()
+    with pytest.raises(errors.LeaderNotAvailableError, match="single-0 has no leader to copy from"):
+        until("it is known to be down", lambda: not admin.drain(2, dry_run=True))
+
+
+def test_moves_wait_for_a_dead_broker_until_it_is_drained(trio: sl.Cluster) -> None:
+    topic, admin = filled(trio), trio.admin()
+    new = trio.add_broker()
+
+    def kill(progress: MoveProgress) -> None:
+        if progress.waiting_for == [new.id]:
+            raise InterruptedError
+        if new.is_running:
+            new.kill()
+
+    with pytest.raises(InterruptedError):
+        admin.balance(throttle=CRAWL, progress=kill, timeout=200)
+    assert {tuple(one.adding) for one in admin.list_partition_reassignments().values()} == {(new.id,)}
+    with pytest.raises(errors.RequestTimedOutError, match="the moves go on after 200ms"):
+        admin.balance(timeout=0.2)
+    assert trio.remove_broker(new.id, throttle=10_000_000).after[new.id] == (0, 0, 0)
+    assert admin.list_partition_reassignments() == {}
+    assert sorted(replicas(topic)) == [0, 1, 2]
+    assert {len(partition.replicas) for partition in topic.describe().partitions} == {2}
+    until("the throttle is gone", lambda: not is_throttled(trio))
+
+
+def test_plain_reassignments_start_end_and_are_cancelled(trio: sl.Cluster) -> None:
+    topic, first = filled(trio, partitions=1, factor=1), ("flights", 0)
+
+    async def main() -> None:
+        async with trio.async_admin() as admin:
+            await admin.reassign({first: [0, 1]})
+            assert topic.describe().partitions[0].replicas == [0, 1]
+            await asyncio.to_thread(trio.brokers[2].stop)
+            await admin.alter_partition_reassignments({first: [2, 1]})
+            assert await admin.list_partition_reassignments() == {first: ([2, 1, 0], [2], [0])}
+            await admin.alter_partition_reassignments({first: None})
+            assert await admin.list_partition_reassignments() == {}
+            with pytest.raises(errors.InvalidReplicaAssignmentError, match=r"some of the brokers \[0, 1, 2\]"):
+                await admin.reassign({first: [0, 9]})
+            with pytest.raises(errors.UnknownTopicOrPartitionError, match="flights-1"):
+                await admin.reassign({("flights", 1): [0]})
+
+    asyncio.run(main())
+
+
+def test_a_cordoned_broker_gets_no_new_replicas(trio: sl.Cluster) -> None:
+    admin, own = trio.admin(), str(trio.data_dir / "broker-1")
+    with pytest.raises(errors.InvalidRequestError, match=f"it must be empty, \\* or the broker's data dir {own}"):
+        admin.alter_configs(set={"cordoned.log.dirs": "elsewhere"}, broker=1)
+    admin.alter_configs(set={"cordoned.log.dirs": own}, broker=1)
+    from_start = trio.add_broker(cordoned_log_dirs="*").id
+    assert sorted(replicas(trio.create_topic("flights", partitions=8, replication_factor=2))) == [0, 2]
+    with pytest.raises(errors.InvalidReplicationFactorError, match=r"besides \[1, 3\], which are cordoned"):
+        trio.create_topic("wide", replication_factor=3)
+    with pytest.raises(errors.InvalidReplicaAssignmentError, match="broker 3, which is cordoned"):
+        admin.reassign({("flights", 0): [0, from_start]})
+    run(trio, "uncordon", str(from_start))
+    assert sorted(replicas(trio.create_topic("wide", replication_factor=3))) == [0, 2, from_start]
+
+
+def test_all_first_brokers_are_replaced_and_the_data_dir_opens_again(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path / "data", brokers=2, users={"app": "secret"}) as cluster:
+        filled(cluster, partitions=4)
+        with pytest.raises(errors.InvalidRequestError, match="at least two brokers must remain"):
+            cluster.remove_broker(0)
+        with pytest.raises(errors.InvalidConfigError):
+            cluster.add_broker(num_partitions="many")
+        for old in (0, 1):
+            cluster.add_broker()
+            cluster.remove_broker(old)
+        assert [broker.id for broker in cluster.brokers] == [2, 3]
+        with pytest.raises(errors.InvalidRequestError, match=r"there is no broker 0: the brokers are \[2, 3\]"):
+            cluster.broker(0)
+        with sl.connect(**cluster.client_config("app")) as client:
+            assert client.topic("flights").scan().count() == 20
+        with cluster.fork() as fork:
+            assert (fork.add_broker().id, fork.topic("flights").scan().count()) == (4, 20)
+    assert sorted(path.name for path in (tmp_path / "data").iterdir()) == ["broker-2", "broker-3", "brokers.json"]
+    with pytest.raises(errors.InvalidRequestError, match=r"has the brokers \[2, 3\]: it must be 2"):
+        sl.Cluster(tmp_path / "data", brokers=3)
+    with sl.Cluster(tmp_path / "data", brokers=2) as cluster:
+        cluster.wait_healthy(120)
+        assert (cluster.add_broker().id, cluster.topic("flights").scan().count()) == (4, 20)
+
+
+def test_a_single_broker_cannot_grow(cluster: sl.Cluster) -> None:
+    with pytest.raises(errors.InvalidRequestError, match="brokers=2 or more"):
+        cluster.add_broker()
+
+
+class Traffic:
+    """A producer and a member of a group that run until the end of a `with` block."""
+
+    def __init__(self, cluster: sl.Cluster) -> None:
+        self.sent, self.read, self.errors = 0, list[tuple[int, int]](), list[Exception]()
+        self._cluster, self._ends, self._has_sent_all = cluster, threading.Event(), threading.Event()
+        self._threads = [threading.Thread(target=self._guarded, args=(work,)) for work in (self._write, self._read)]
+
+    def _guarded(self, work: Any) -> None:
+        try:
+            work()
+        except Exception as error:
+            self.errors.append(error)
+
+    def _write(self) -> None:
+        with self._cluster.producer(acks="all", delivery_timeout_ms=250_000) as producer:
+            while not self._ends.wait(0.01):
+                numbers = range(self.sent, self.sent + 15)
+                for delivery in [producer.send("flights", f"{n:100}", partition=n % 15) for n in numbers]:
+                    delivery.result(250)
+                self.sent += 15
+
+    def _read(self) -> None:
+        with self._cluster.consumer("flights", group_id="readers", auto_offset_reset="earliest") as consumer:
+            while not (self._has_sent_all.is_set() and len(self.read) >= self.sent):
+                for message in consumer.poll(timeout=0.1):
+                    self.read.append((message.partition, int(message.value or b"")))
+
+    def flows(self) -> None:
+        """Wait until more records were written and read."""
+        goal = self.sent + 150
+        until("records flow", lambda: self.errors or len(self.read) >= goal)
+
+    def __enter__(self) -> "Traffic":
+        for thread in self._threads:
+            thread.daemon = True
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ends.set()
+        self._threads[0].join(120)
+        self._has_sent_all.set()
+        self._threads[1].join(60)
+
+
+def test_three_brokers_grow_to_five_and_shrink_to_three_under_load() -> None:
+    settings = {"min.insync.replicas": 2, "offsets.topic.num.partitions": 5, "replica.fetch.max.bytes": 4096}
+    with sl.Cluster(brokers=3, isolation="process", config=settings) as cluster:
+        topic, admin = cluster.create_topic("flights", partitions=15, replication_factor=3), cluster.admin()
+        with Traffic(cluster) as traffic:
+            for _ in range(5):
+                traffic.flows()
+            cluster.add_broker()
+            cluster.add_broker()
+            slow = command(cluster, "balance", "--throttle", str(CRAWL))
+            with subprocess.Popen(slow, stderr=subprocess.PIPE, text=True) as first:
+                assert first.stderr is not None
+                assert any(line.startswith("strandline: moved") for line in first.stderr)
+                cluster.broker(1).kill()
+                traffic.flows()
+                first.send_signal(signal.SIGINT)
+            assert first.returncode != 0
+            assert admin.list_partition_reassignments()
+            cluster.broker(1).start()
+            assert "Moved" in run(cluster, "balance", "--throttle", "50000000")
+            assert all(7 <= count <= 11 for count in replicas(topic).values()), replicas(topic)
+            assert sorted(replicas(topic)) == [0, 1, 2, 3, 4]
+            traffic.flows()
+            cluster.remove_broker(0)
+            cluster.wait_healthy(120)
+            cluster.broker(2).kill()
+            cluster.remove_broker(2)
+            traffic.flows()
+        assert traffic.errors == []
+        assert sorted(traffic.read, key=lambda one: one[0]) == sorted((n % 15, n) for n in range(traffic.sent))
+        assert topic.scan().count() == traffic.sent
+        assert (replicas(topic), quorum(cluster)) == ({1: 15, 3: 15, 4: 15}, ([1, 3, 4], []))
+        assert not is_throttled(cluster)
