@@ -208,7 +208,7 @@ def connect(
     **configs
         The same as keywords with underscores (`client_id="tour"`). Each setting applies to everything of its kind that is
         created from the client: `acks` to producers, `group_id` to consumers. `security_protocol`, `ssl_...` and
-        `sasl_...` are for TLS and the login. The names and dicts of confluent-kafka, kafka-python and aiokafka work too.
+        `sasl_...` are for TLS and authentication. The names and dicts of confluent-kafka, kafka-python and aiokafka work too.
         `sasl_oauth_token_provider` is a function that returns a token, or a tuple of the token and its expiry.
 
     Raises
@@ -533,7 +533,7 @@ class _Connected:
     def doctor(self, topic: str | None = None, group: str | None = None) -> Diagnosis:
         """Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
 
-        It tries every address that the brokers advertise, TLS and the login, compares the clocks, and looks for
+        It tries every address that the brokers advertise, TLS and authentication, compares the clocks, and looks for
         partitions without a leader or without enough replicas. `AsyncAdmin.doctor` does the same for asyncio.
 
         Parameters
@@ -3756,7 +3756,7 @@ class _Admins:
         Raises
         ------
         DelegationTokenRequestNotAllowedError
-            If this client has no login, or logged in with a delegation token.
+            If this client has no authentication, or logged in with a delegation token.
         DelegationTokenAuthDisabledError
             If the brokers have no `delegation.token.secret.key`.
         DelegationTokenAuthorizationFailedError

@@ -23,7 +23,7 @@ pub(super) struct Connect {
     /// Brokers of the cluster, one is enough [default: 127.0.0.1:9092]
     #[arg(short = 'b', long, global = true, value_name = "HOST:PORT,..")]
     bootstrap_server: Option<String>,
-    /// File with client configs, such as those for TLS and the login: the file that Kafka's tools read
+    /// File with client configs, such as those for TLS and authentication: the file that Kafka's tools read
     #[arg(long, global = true, value_name = "FILE")]
     command_config: Option<PathBuf>,
     /// A client config, by Kafka's name (may be repeated)

@@ -38,7 +38,7 @@ pub struct NetworkConfig {
     pub max_idle: Option<Duration>,
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
-    /// TLS and the login.
+    /// TLS and authentication.
     pub security: Security,
 }
 

@@ -231,7 +231,7 @@ impl Network {
             let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
             match self.connect((host, port, Purpose::Main), broker.map(|broker| broker.id)).await {
                 Ok(connection) => return Ok(connection),
-                // The other brokers have the same users and authorities.
+                // The other brokers have the same users and CAs.
                 Err(error) if error.is_refusal() => return Err(error),
                 Err(error) => last = error,
             }

@@ -82,7 +82,7 @@ impl Access {
     /// A sentence if there are no users.
     pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), String> {
         if self.users.is_empty() {
-            return Err("acls needs users: without a login no user can be recognized".to_owned());
+            return Err("acls needs users: without authentication no user can be recognized".to_owned());
         }
         if !settings.is_set("authorizer.class.name") {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
@@ -99,7 +99,7 @@ impl Access {
         self.users.iter().find(|(known, _)| known == user).map(|(_, password)| password)
     }
 
-    /// Returns the config keys of a client, for this user or without a login.
+    /// Returns the config keys of a client, for this user or without authentication.
     pub fn client(&self, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
         let mut pairs = Vec::new();
         let mut set = |key: &str, value: &str| pairs.push((key.to_owned(), value.to_owned()));
@@ -163,7 +163,7 @@ fn quoted(password: &Secret) -> String {
 
 /// Makes a CA and a certificate for this machine and `host`; returns the CA's certificate.
 fn certify(settings: &mut BrokerSettings, host: &str) -> Result<String, String> {
-    let authority = CertificateAuthority::new("Strandline test authority", None)?;
+    let authority = CertificateAuthority::new("Strandline test CA", None)?;
     let mut names = names_of("");
     names.extend(names_of(host));
     names.sort();

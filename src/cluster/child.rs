@@ -88,7 +88,7 @@ impl Child {
         command.args(arguments).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let (started, starting) = oneshot::channel();
-        std::thread::Builder::new().name("strandline-keeper".to_owned()).spawn(move || {
+        std::thread::Builder::new().name("strandline-child".to_owned()).spawn(move || {
             // If the caller no longer waits, the process is dropped, and so killed, at once.
             match command.spawn() {
                 Ok(process) => keep(process, started, changed),

@@ -5,7 +5,7 @@
 //! | `/metrics` | all metrics, as text for Prometheus |
 //! | `/healthz` | 200 as long as the process answers |
 //! | `/readyz` | 200 if the node takes part in its cluster, otherwise 503 with the reason |
-//! | `/` | the [`console`](strandline_console), if clients need no login |
+//! | `/` | the [`console`](strandline_console), if clients need no authentication |
 //!
 //! The server begins before the node joins its cluster, so that
 //! `/readyz` can say what it waits for, and ends with the node.
@@ -120,7 +120,7 @@ impl HttpServer {
 const NEEDS_LOGIN: &str = "there is no console here, because clients of this node need a login: run `strandline console \
                            HOST:PORT --command-config FILE`\n";
 
-/// Returns the address of a listener whose clients need no login and may do everything. Without one, the console would
+/// Returns the address of a listener whose clients need no authentication and may do everything. Without one, the console would
 /// show records to people who may not read them.
 fn open_listener(broker: &Broker, clients: &[Server]) -> Option<SocketAddr> {
     if !broker.node().values().get(key::AUTHORIZER_CLASS_NAME).is_empty() {
@@ -135,7 +135,7 @@ fn open_listener(broker: &Broker, clients: &[Server]) -> Option<SocketAddr> {
     })
 }
 
-/// Returns a client of the node's own schema registry, if it has one without a login at a fixed port.
+/// Returns a client of the node's own schema registry, if it has one without authentication at a fixed port.
 fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryClient>> {
     let spec = listener::schema_registry(&broker.node().values()).ok()??;
     let url = (spec.protocol == SecurityProtocol::Plaintext && spec.endpoint.port != 0).then(|| spec.url())?;

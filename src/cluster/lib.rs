@@ -10,7 +10,7 @@
 //! | `environment`, `providers` | settings from variables, and values from variables and files |
 //! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
 //! | `members`, `resize` | the list of brokers; adding and removing them while the cluster runs |
-//! | `fork`, `snapshots` | independent copies of a running cluster, and its snapshots |
+//! | `fork`, `snapshots` | forks of a running cluster, and its snapshots |
 //! | `runner` | running a broker in this process or in a process of its own |
 //! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
 //! | `child`, `controlled` | the parent's and the child's side of a broker's process |
@@ -20,7 +20,7 @@
 //! | `access` | TLS and users for a cluster in this process |
 //! | `new_cluster` | the files of a new cluster with TLS, users and access control |
 //! | `ca` | a certificate authority for one cluster |
-//! | `http`, `services` | the HTTP servers of a broker: for people, and for programs with a login |
+//! | `http`, `services` | the HTTP servers of a broker: for people, and for programs with authentication |
 //! | `schema_registry`, `iceberg_catalog` | the services |
 //! | `tables`, `metrics` | topics, and the metrics of all brokers, as tables |
 

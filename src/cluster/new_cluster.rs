@@ -1,10 +1,10 @@
 //! The files of a new cluster with TLS, users and access control (`strandline init`).
 //!
 //! ```text
-//! ca.pem, ca.key                 the authority that signs the certificates of all nodes
+//! ca.pem, ca.key                 the CA that signs the certificates of all nodes
 //! admin.properties               the settings of a client that logs in as admin; the same for each further user
 //! node-1/server.properties       the settings of a node
-//! node-1/keystore.pem, ca.pem    its certificate with its key, and the authority
+//! node-1/keystore.pem, ca.pem    its certificate with its key, and the CA
 //! node-1/data                    its data dir, formatted: it has the first voters and users
 //! ```
 //! Brokers and clients log in by SCRAM. Controllers log in by PLAIN, because they read the passwords of SCRAM from the log
@@ -98,7 +98,7 @@ impl NewCluster {
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the folder is not valid UTF-8")?;
         let validity = Validity::days(now, days);
-        let authority = CertificateAuthority::new("Strandline cluster authority", Some(validity))?;
+        let authority = CertificateAuthority::new("Strandline cluster CA", Some(validity))?;
         let mut places: Vec<NodeAddress> = Vec::new();
         for host in hosts {
             let before = places.iter().filter(|place| place.host == *host).count();
@@ -211,7 +211,7 @@ listener.name.controller.sasl.enabled.mechanisms=PLAIN
 listener.name.controller.plain.sasl.jaas.config={PLAIN} required \\
   username=\"{BROKER}\" password=\"{password}\" user_{BROKER}=\"{password}\";
 
-# The certificate of this node with its key, and the authority that signed those of all nodes. A changed file is read again.
+# The certificate of this node with its key, and the CA that signed those of all nodes. A changed file is read again.
 ssl.keystore.type=PEM
 ssl.keystore.location={path}/keystore.pem
 ssl.truststore.type=PEM

@@ -64,7 +64,7 @@ keys! {
     /// is one, and otherwise from the leader.
     REPLICA_SELECTOR_CLASS: Option<Text> = "replica.selector.class", (null), OneOf(&[RACK_AWARE]), Medium, Honoured;
 
-    /// The address of the schema registry, which has Confluent's protocol: NAME://host:port, with TLS and logins like
+    /// The address of the schema registry, which has Confluent's protocol: NAME://host:port, with TLS and authentication like
     /// the listener of that name, or http://host:port. If it is not set, there is no registry. Only Strandline has this
     /// key.
     SCHEMA_REGISTRY_LISTENER: Option<Text> = "schema.registry.listener", (null), Any, Medium, Honoured;
@@ -119,7 +119,7 @@ keys! {
     /// Threads that delete expired segments from the object store.
     REMOTE_LOG_MANAGER_EXPIRATION_THREAD_POOL_SIZE: Int = "remote.log.manager.expiration.thread.pool.size", (10), AtLeast(1), Medium, THREADS;
 
-    /// The address of the catalog of Iceberg tables, for other engines: NAME://host:port, with TLS and logins like the
+    /// The address of the catalog of Iceberg tables, for other engines: NAME://host:port, with TLS and authentication like the
     /// listener of that name, or http://host:port. If it is not set, there is no catalog. Only Strandline has this key.
     ICEBERG_CATALOG_LISTENER: Option<Text> = "iceberg.catalog.listener", (null), Any, Medium, Honoured;
     /// What the catalog of Iceberg tables sends to readers, besides the tables: name=value, separated by commas, such as

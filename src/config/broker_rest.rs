@@ -87,7 +87,7 @@ not_yet! {
     "principal.builder.class" Class ("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder");
     /// After how many completed requests the list of waiting Produce requests is cleaned.
     "producer.purgatory.purge.interval.requests" Int (1_000);
-    /// Java classes that provide algorithms for TLS and logins.
+    /// Java classes that provide algorithms for TLS and authentication.
     "security.providers" Text (null);
     "share.coordinator.append.linger.ms" IntMs (-1) AtLeast(-1);
     "share.coordinator.cached.buffer.max.bytes" Bytes (1_048_588) AtLeast(524_288);

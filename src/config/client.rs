@@ -47,7 +47,7 @@ keys! {
     SEND_BUFFER_BYTES: Bytes = "send.buffer.bytes", (128 * KIB), AtLeast(-1), Medium, SYSTEM_BUFFERS;
     /// The receive buffer of sockets.
     RECEIVE_BUFFER_BYTES: Bytes = "receive.buffer.bytes", (64 * KIB), AtLeast(-1), Medium, SYSTEM_BUFFERS;
-    /// How connections are protected: not at all, by TLS (SSL), by a login (SASL_PLAINTEXT), or by both (SASL_SSL).
+    /// How connections are protected: not at all, by TLS (SSL), by authentication (SASL_PLAINTEXT), or by both (SASL_SSL).
     SECURITY_PROTOCOL: Text = "security.protocol", ("PLAINTEXT"), OneOfIgnoringCase(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]),
         Medium, Honoured;
     /// How a bootstrap name with several addresses is used.
@@ -74,7 +74,7 @@ not_yet! {
     /// Keys of every client that are not supported yet, except those for security.
     Client REST;
 
-    /// Java classes that replace variables in config values, for example with passwords from a vault.
+    /// Providers that replace variables in config values. Only `strandline serve` has them, and takes any list.
     "config.providers" List ("");
     /// Java classes that report metrics.
     "metric.reporters" List ("org.apache.kafka.common.metrics.JmxReporter") => OBSERVERS;

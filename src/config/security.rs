@@ -115,7 +115,7 @@ keys! {
     /// The keys of TLS and SASL of every client.
     Client CLIENT_TABLE;
 
-    /// The mechanism of the login: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
+    /// The SASL mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or GSSAPI for Kerberos.
     SASL_MECHANISM: Text = "sasl.mechanism", ("GSSAPI"), Any, Medium, Honoured;
     /// The user, for PLAIN and SCRAM (librdkafka's key).
     SASL_USERNAME: Option<Text> = "sasl.username", (null), Any, Medium, Honoured;
@@ -123,7 +123,7 @@ keys! {
     SASL_PASSWORD: Option<Password> = "sasl.password", (null), Any, Medium, Honoured;
     /// Whether the user is the id of a delegation token, and the password its HMAC, for SCRAM.
     SASL_TOKENAUTH: Bool = "sasl.tokenauth", (false), Any, Medium, Honoured;
-    /// The login as Java writes it: a module with its options, such as `username` and `password`.
+    /// The JAAS config as Java writes it: a module with its options, such as `username` and `password`.
     SASL_JAAS_CONFIG: Option<Password> = "sasl.jaas.config", (null), Any, Medium, Honoured;
     /// The Java class that gets tokens. Only Kafka's own are accepted, because the client does the same.
     SASL_LOGIN_CALLBACK_HANDLER_CLASS: Option<Class> = "sasl.login.callback.handler.class", (null), OneOf(TOKEN_HANDLERS),
@@ -138,7 +138,7 @@ keys! {
         (null), Any, Medium, Honoured;
     /// The scope that the client requests at the token endpoint.
     SASL_OAUTHBEARER_SCOPE: Option<Text> = "sasl.oauthbearer.scope", (null), Any, Medium, Honoured;
-    /// Extensions of the login, as name=value pairs (librdkafka's key).
+    /// SASL extensions, as name=value pairs (librdkafka's key).
     SASL_OAUTHBEARER_EXTENSIONS: List = "sasl.oauthbearer.extensions", (""), Any, Low, Honoured;
     /// Whether the id and the secret are encoded as in a URL before they are sent.
     SASL_OAUTHBEARER_HEADER_URLENCODE: Bool = "sasl.oauthbearer.header.urlencode", (false), Any, Low, Honoured;

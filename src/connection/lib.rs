@@ -6,7 +6,7 @@
 //!
 //! The first request is ApiVersions. A broker that does not support its version answers in version 0 with its supported
 //! versions; the request is then repeated in one of these. Each later request uses the highest version that both sides
-//! support. If the client's configuration has TLS or a login, these come first (`login`).
+//! support. If the client's configuration has TLS or authentication, these come first (`login`).
 
 mod connector;
 mod error;

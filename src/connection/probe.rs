@@ -1,4 +1,4 @@
-//! Finds out whether a broker requires a login, after it closed a connection without one.
+//! Finds out whether a broker requires authentication, after it closed a connection without one.
 //!
 //! A listener with SASL answers ApiVersions to everyone, and then closes the connection at the first other request. The
 //! answer to a SaslHandshake says why: it lists the mechanisms of the listener.
@@ -19,7 +19,7 @@ impl Connection {
         self.connector.security.login.is_none() && is_useless
     }
 
-    /// Checks that the broker requires no login. The connection cannot be used after this.
+    /// Checks that the broker requires no authentication. The connection cannot be used after this.
     ///
     /// # Errors
     /// SASL_AUTHENTICATION_FAILED with the mechanisms of the listener; the errors of [`Connection::call`].
@@ -37,7 +37,7 @@ impl Connection {
         };
         let protocol = if self.connector.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
         let sentence = format!(
-            "this listener requires a login by {mechanisms}: set security.protocol to {protocol}, sasl.mechanism, and a user \
+            "this listener requires authentication by {mechanisms}: set security.protocol to {protocol}, sasl.mechanism, and a user \
              with its password or a token"
         );
         let context = format!("login at {}", self.address());

@@ -240,7 +240,7 @@ fn open_listeners(values: &Values) -> Result<Vec<String>, String> {
             if spec.role == Role::Controller { "act as a node of this cluster" } else { "read and write every topic" };
         let name = &spec.endpoint.name;
         format!(
-            "listener {} has no login: everyone who reaches it can {does}. Add {name}:SASL_SSL to \
+            "listener {} has no authentication: everyone who reaches it can {does}. Add {name}:SASL_SSL to \
              listener.security.protocol.map, or close its port to others",
             spec.endpoint
         )
@@ -278,10 +278,9 @@ mod tests {
     fn a_listener_without_login_is_named_beside_one_with_login() {
         let warnings = reviewed(&[]).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(
-            warnings[0]
-                .starts_with("listener CONTROLLER://a.example:9093 has no login: everyone who reaches it can act")
-        );
+        assert!(warnings[0].starts_with(
+            "listener CONTROLLER://a.example:9093 has no authentication: everyone who reaches it can act"
+        ));
     }
 
     #[test]

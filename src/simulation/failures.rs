@@ -123,11 +123,11 @@ impl World {
         self.trace(|| format!("{id} is stopped, cleanly at {stopped:?}, and ended at {end:?}"));
         if may_lose && self.chance(20) {
             let at = from + self.one_of(to - from + 1);
-            self.trace(|| format!("its power is lost behind {} of {} writes", at - from, to - from));
+            self.trace(|| format!("its power is lost after {} of {} writes", at - from, to - from));
             self.nodes.get_mut(&id).unwrap().stopped = None;
             self.lose_power(id, at);
         } else if stopped.is_some() && self.chance(30) {
-            self.trace(|| "its power is lost behind that".to_owned());
+            self.trace(|| "its power is lost after that".to_owned());
             self.cut_disk(id, to);
         }
     }

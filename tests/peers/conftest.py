@@ -88,7 +88,7 @@ def s3(folder: Path) -> Iterator[Seaweed]:
 
 @pytest.fixture(scope="session")
 def keys(folder: Path) -> Keys:
-    """The keys of the brokers with TLS and logins."""
+    """The keys of the brokers with TLS and authentication."""
     return make_keys(folder / "keys")
 
 
@@ -106,7 +106,7 @@ def any_realm(folder: Path) -> Iterator[Realm | None]:
 
 @pytest.fixture(scope="session")
 def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
-    """Apache Kafka with TLS and logins."""
+    """Apache Kafka with TLS and authentication."""
     broker = present(lambda: start_secure(folder / "secure-kafka", keys, realm=any_realm))
     yield broker
     broker.broker.stop()

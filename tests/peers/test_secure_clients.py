@@ -1,4 +1,4 @@
-"""The clients of other projects against our broker with TLS and logins."""
+"""The clients of other projects against our broker with TLS and authentication."""
 
 import asyncio
 from collections.abc import Iterator

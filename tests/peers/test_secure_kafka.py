@@ -1,4 +1,4 @@
-"""Our client against Apache Kafka with TLS and logins."""
+"""Our client against Apache Kafka with TLS and authentication."""
 
 import time
 from typing import Any
@@ -135,7 +135,7 @@ def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
             "SHORT",
             {"security_protocol": "SASL_PLAINTEXT", **login("SCRAM-SHA-256")},
         ),
-        "has no login": ("PLAINTEXT", {"security_protocol": "SASL_PLAINTEXT", **login()}),
+        "has no authentication": ("PLAINTEXT", {"security_protocol": "SASL_PLAINTEXT", **login()}),
     }
     for expected, (listener, security) in cases.items():
         error = refused(kafka, listener, **security)

@@ -66,10 +66,11 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
         (
             "login",
             {},
-            r"requires a login by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512: set security\.protocol to SASL_PLAINTEXT",
+            "requires authentication by PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512: "
+            r"set security\.protocol to SASL_PLAINTEXT",
         ),
         ("login", {**WRONG, "sasl_password": "guess"}, "login at .* as app by PLAIN"),
-        ("open", {**WRONG, "sasl_password": "secret"}, "this listener has no login"),
+        ("open", {**WRONG, "sasl_password": "secret"}, "this listener has no authentication"),
         ("tls", {}, r"security\.protocol to SSL or SASL_SSL"),
         ("open", {"security_protocol": "SSL"}, r"may expect no TLS|trusted certificates"),
         ("web", {}, "is an HTTP server, not a Kafka broker"),

@@ -81,7 +81,7 @@ def read(cluster: sl.Cluster, url: str, **settings: Any) -> list[Any]:
     ("response", "reason"),
     [
         ((500, {"error_code": 50001, "message": "the store is not initialized"}), "not initialized"),
-        ((401, b""), "requires a login"),
+        ((401, b""), "requires authentication"),
         ((404, b"<html>"), "address of a registry"),
     ],
 )

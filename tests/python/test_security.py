@@ -1,4 +1,4 @@
-"""TLS and logins: a cluster that has both, and clients that use them, rightly and wrongly."""
+"""TLS and authentication: a cluster that has both, and clients that use them, rightly and wrongly."""
 
 import datetime
 import socket

@@ -4,7 +4,7 @@
 //!   1  session lifetime (KIP-368)     2  flexible
 //!
 //! Rules
-//!   no login     a listener without login, and a client that has chosen no mechanism, get ILLEGAL_SASL_STATE
+//!   no login     a listener without authentication, and a client that has chosen no mechanism, get ILLEGAL_SASL_STATE
 //!   refused      SASL_AUTHENTICATION_FAILED with a message that does not reveal whether the user exists; the connection
 //!                is closed after it
 

@@ -4,7 +4,7 @@
 //!   0  the login's messages follow as bare frames     1  they are sent in SaslAuthenticate requests
 //!
 //! Rules
-//!   no login     a listener without login answers ILLEGAL_SASL_STATE
+//!   no login     a listener without authentication answers ILLEGAL_SASL_STATE
 //!   mechanism    one that the listener does not offer gets UNSUPPORTED_SASL_MECHANISM, with those that it offers
 //!   again        a client whose session has an end may log in again, by the same mechanism
 

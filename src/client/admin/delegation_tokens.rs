@@ -43,7 +43,7 @@ impl Admin {
     ///
     /// # Errors
     /// DELEGATION_TOKEN_AUTH_DISABLED if the brokers have no `delegation.token.secret.key`;
-    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the client has no login, or logged in with a token;
+    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the client has no authentication, or logged in with a token;
     /// DELEGATION_TOKEN_AUTHORIZATION_FAILED if it may not create tokens for this owner.
     pub async fn create_delegation_token(
         &self,

@@ -7,7 +7,7 @@ use super::facts::{Facts, Failure, Tried};
 use super::report::{Code, Report, counted, some};
 use crate::ClientError;
 
-/// Adds the findings about addresses, TLS and the login. Returns whether a broker has described the cluster: otherwise
+/// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
 pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
     let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
@@ -24,9 +24,10 @@ pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
     if let Some(error) = &facts.no_metadata {
         let (code, advice) = match error {
             // A listener with a login answers ApiVersions and closes the connection at any other request.
-            ClientError::Disconnected { .. } if !facts.logs_in => {
-                (Code::LoginFailed, "if it requires a login, set security.protocol to SASL_PLAINTEXT or SASL_SSL")
-            }
+            ClientError::Disconnected { .. } if !facts.logs_in => (
+                Code::LoginFailed,
+                "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
+            ),
             _ => (Code::NoMetadata, "look into its log"),
         };
         report.problem(code, format!("{} does not describe the cluster ({error}): {advice}.", reached.address()));

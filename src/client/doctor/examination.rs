@@ -33,7 +33,7 @@ use crate::{ClientError, Connector, Result};
 
 /// The time limit of the whole examination: a later step ends at once.
 const TOTAL: Duration = Duration::from_secs(16);
-/// The time limit of an attempt to connect, with TLS and the login.
+/// The time limit of an attempt to connect, with TLS and authentication.
 const CONNECT: Duration = Duration::from_secs(4);
 /// The time limit of each other step.
 const LIMIT: Duration = Duration::from_secs(3);

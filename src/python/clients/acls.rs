@@ -101,7 +101,7 @@ faces! {
             let texts = [principal, operation, resource_type, resource_name, pattern_type, host, permission];
             let filter = filter(texts)?;
             if filter == Default::default() {
-                return Err(PyTypeError::new_err("name what to delete: at least one field of the entries"));
+                return Err(PyTypeError::new_err("name what to delete: at least one field of the ACLs"));
             }
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.delete_acls(&filter).await }, |py, found| {

@@ -56,7 +56,7 @@ pub(crate) struct Client {
 /// **configs
 ///     The same as keywords with underscores (`client_id="tour"`). Each setting applies to everything of its kind that is
 ///     created from the client: `acks` to producers, `group_id` to consumers. `security_protocol`, `ssl_...` and
-///     `sasl_...` are for TLS and the login. The names and dicts of confluent-kafka, kafka-python and aiokafka work too.
+///     `sasl_...` are for TLS and authentication. The names and dicts of confluent-kafka, kafka-python and aiokafka work too.
 ///     `sasl_oauth_token_provider` is a function that returns a token, or a tuple of the token and its expiry.
 ///
 /// Raises

@@ -43,7 +43,7 @@ faces! {
         /// Raises
         /// ------
         /// DelegationTokenRequestNotAllowedError
-        ///     If this client has no login, or logged in with a delegation token.
+        ///     If this client has no authentication, or logged in with a delegation token.
         /// DelegationTokenAuthDisabledError
         ///     If the brokers have no `delegation.token.secret.key`.
         /// DelegationTokenAuthorizationFailedError

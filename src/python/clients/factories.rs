@@ -355,7 +355,7 @@ macro_rules! creates_clients {
 
             /// Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
             ///
-            /// It tries every address that the brokers advertise, TLS and the login, compares the clocks, and looks for
+            /// It tries every address that the brokers advertise, TLS and authentication, compares the clocks, and looks for
             /// partitions without a leader or without enough replicas. `AsyncAdmin.doctor` does the same for asyncio.
             ///
             /// Parameters

@@ -110,7 +110,7 @@ fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     for der in context.call_method1("get_ca_certs", (true,))?.try_iter()? {
         authorities += ssl.call_method1("DER_cert_to_PEM_cert", (der?,))?.cast::<PyString>()?.to_str()?;
     }
-    // Without any, the system's authorities are trusted.
+    // Without any, the system's CAs are trusted.
     if !authorities.is_empty() {
         set("ssl.truststore.certificates", &authorities);
     }

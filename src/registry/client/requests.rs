@@ -115,7 +115,7 @@ fn understood(url: &Url, response: &Response) -> Result<Value> {
     let value = value.unwrap_or_default();
     let message = match (value.get("message").and_then(Value::as_str), response.status) {
         (Some(message), _) => message.to_owned(),
-        (None, 401) => "it requires a login, or does not know this one".to_owned(),
+        (None, 401) => "it requires authentication, or refuses these credentials".to_owned(),
         (None, 403) => "it does not allow this".to_owned(),
         (None, 404) => "it answers with HTTP status 404: is this the address of a registry?".to_owned(),
         (None, status) => format!("it answers with HTTP status {status}"),

@@ -1,4 +1,4 @@
-//! How to reach a schema registry: its addresses, the login and TLS.
+//! How to reach a schema registry: its addresses, authentication and TLS.
 //!
 //! The keys are those of Java's and of Python's clients. In the configuration of a Kafka client they begin with
 //! `schema.registry.`, so that they differ from those for the brokers; there `basic.auth.` and `bearer.auth.` may also

@@ -1,4 +1,4 @@
-"""One record written and read by each client, over a connection with TLS and a login."""
+"""One record written and read by each client, over a connection with TLS and authentication."""
 
 import asyncio
 import base64

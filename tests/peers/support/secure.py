@@ -1,4 +1,4 @@
-"""Brokers of both kinds with TLS and logins, and the keys that they and their clients need."""
+"""Brokers of both kinds with TLS and authentication, and the keys that they and their clients need."""
 
 import os
 import re
