@@ -38,7 +38,12 @@ LARGE = 128 << 10
 # Small segments, because only closed ones are compacted.
 _STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
 # The errors of a record that are not about its row.
-_OF_TRANSACTION = (errors.ProducerFencedError, errors.InvalidProducerEpochError, errors.TransactionAbortableError)
+_OF_TRANSACTION = (
+    errors.ProducerFencedError,
+    errors.InvalidProducerEpochError,
+    errors.InvalidProducerIdMappingError,
+    errors.TransactionAbortableError,
+)
 
 
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
