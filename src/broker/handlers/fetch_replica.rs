@@ -230,7 +230,7 @@ fn look_at(
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
-        0 if failed || left == 0 || !is_in_sync || withheld => Next::Due,
+        0 if failed || has_more || left == 0 || !is_in_sync || withheld => Next::Due,
         0 => Next::Idle,
         _ => Next::DueLast,
     };
