@@ -111,6 +111,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> Generator[None, object, object]:
+    """Heal the clusters after the end of a fixture that has stopped a broker for several tests."""
+    run = request.config.stash.get(_RUN, None)
+    if run is None or fixturedef.scope == "function" or not run.clusters.are_up():
+        return (yield)
+    has_stopped = False
+    # Added first, so that it runs after the fixture's own end.
+    request.addfinalizer(lambda: has_stopped and run.clusters.heal())
+    made = yield
+    has_stopped = not run.clusters.are_up()
+    return made
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:

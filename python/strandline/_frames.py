@@ -81,6 +81,8 @@ def _of_rows(
     columns, json_columns = {}, []
     for field in dict.fromkeys(field for row in rows for field in row):
         name, cells = _name(field), [_unwrapped(row.get(field), field in whole) for row in rows]
+        if name in columns:
+            raise ValueError(f"two fields are named {name!r} as text: rename one of them")
         kinds = {_group(type(cell)) for cell in cells if cell is not None}
         # pyarrow adds fields to nested dicts, and converts integers beside floats.
         is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)

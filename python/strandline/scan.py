@@ -118,7 +118,7 @@ class Scan:
                 f"this scan of {self.topic} has a limit or ends at a time, so a scan that starts at its end would skip "
                 "records: end it at offsets, or at 'latest'"
             )
-        return {partition: end for partition, _, end in self._native.ranges}
+        return self._native.positions
 
     @property
     def schema(self) -> pyarrow.Schema:
@@ -251,6 +251,12 @@ class Scan:
         [('AA', 1), ('UA', 2)]
         """
         module = needs("duckdb", "Scan.to_duckdb")
+        first = {name.lower(): name for name in reversed(self.columns)}
+        if hidden := [name for name in self.columns if first[name.lower()] != name]:
+            warnings.warn(
+                f"DuckDB ignores case, so {hidden[0]} means the column {first[hidden[0].lower()]}: rename or drop one",
+                stacklevel=2,
+            )
         relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(self.dataset())
         return relation
 
@@ -387,7 +393,8 @@ class Scan:
     def commit(self) -> None:
         """Commit `positions` for the group of `start=committed(group_id)`, so that its next scan has only new records.
 
-        A ``with`` block on such a scan calls this at its end, unless the block raises an exception.
+        A ``with`` block on such a scan calls this at its end, unless the block raises an exception. A later commit of
+        the group stays. Brokers forget a group after `offsets.retention.minutes` (a week) without a commit.
 
         Raises
         ------

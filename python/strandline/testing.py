@@ -301,6 +301,11 @@ class KafkaTopic(str):
         wanted, until = operator.index(count or 0), time.monotonic() + float(timeout)
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
+        if not any(broker.is_running for broker in self.cluster.brokers):
+            try:
+                self.cluster.wait_healthy(timeout)
+            except TimeoutError:
+                raise AssertionError(f"no broker ran within {timeout} s, so {self.name} cannot be read") from None
         found = _last_messages(self.cluster, self.name)
         if len(found) >= wanted:
             return found

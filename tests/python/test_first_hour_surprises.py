@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline.testing import KafkaTopic
 
 START = 1_600_000_000_000
 
@@ -94,3 +95,46 @@ def test_the_positions_of_a_tail_have_all_partitions(cluster: sl.Cluster, produc
     topic = cluster.create_topic("parts", partitions=3)
     producer.send_table("parts", [{"p": n % 2, "n": n} for n in range(6)], partition="p")
     assert topic.tail(1).positions == {0: 3, 1: 3, 2: 0}
+
+
+def test_positions_never_go_back(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    topic, nightly = cluster.topic("t"), sl.committed("nightly")
+    producer.send("t", "a").result()
+    older = topic.scan(nightly)
+    with cluster.producer(transactional_id="open") as other, other.transaction():
+        other.send("t", "b").result()
+        producer.send("t", "c").result()
+        assert topic.scan([3]).positions == topic.stream([3]).positions == {0: 3}
+        topic.scan(nightly, isolation="read_uncommitted").commit()
+        for scan in (topic.scan(nightly), older):
+            scan.commit()
+            assert cluster.admin().list_offsets("nightly")["t", 0].offset == 3
+
+
+def test_names_that_would_become_one_are_reported(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    with pytest.raises(ValueError, match="two fields are named '1'"):
+        producer.send_table("t", [{1: "a", "1": "b"}])
+    producer.send("t", {"Key": 1}).result()
+    with pytest.warns(UserWarning, match="Key means the column key"):
+        cluster.topic("t").scan(value="json").to_duckdb()
+
+
+def test_waiting_for_messages_ends_if_no_broker_runs(cluster: sl.Cluster) -> None:
+    cluster.brokers[0].kill()
+    with pytest.raises(AssertionError, match="no broker ran"):
+        KafkaTopic("t", cluster).messages(1, timeout=0.1)
+
+
+class TestOutage:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def _down(kafka_cluster: sl.Cluster) -> None:
+        kafka_cluster.brokers[0].kill()
+
+    @pytest.mark.usefixtures("_down")
+    def test_a_fixture_of_a_class_keeps_a_broker_down(self, kafka_cluster: sl.Cluster) -> None:
+        assert not kafka_cluster.brokers[0].is_running
+
+
+def test_the_broker_runs_after_that_class(kafka_cluster: sl.Cluster) -> None:
+    assert kafka_cluster.brokers[0].is_running

@@ -26,7 +26,7 @@ class ScanDatasource(Datasource):  # type: ignore[misc]
         super().__init__()
         self._parts = parts
         sample = parts[0].limit(_SAMPLE).to_pyarrow()
-        self._row_bytes = sample.nbytes / max(1, sample.num_rows)
+        self._row_bytes: float = sample.nbytes / max(1, sample.num_rows)
 
     def _size(self, part: Scan) -> int:
         return round(self._row_bytes * sum(end - start for start, end in part.ranges.values()))

@@ -36,8 +36,8 @@ class _Request:
 
     def __init__(self, options: Mapping[str, str]) -> None:
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): it for name, it in options.items()}
-        if "subscribe" in self.options or "path" in self.options:
-            self.options["topic"] = self.options.pop("subscribe", None) or self.options.pop("path")
+        for alias in {"subscribe", "path"} & self.options.keys():
+            self.options["topic"] = self.options.pop(alias)
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(
                 f"{unknown[0]} is no option: they are {', '.join(_OPTIONS)}. Spark shows options in plans and logs, "

@@ -97,7 +97,7 @@ proptest! {
             partition: Placed::Column("partition".to_owned()),
             timestamp: Some("timestamp".to_owned()),
             headers: Some("headers".to_owned()),
-            ..default()
+            ..TableOptions::default()
         };
         for binary in [Binary::View, Binary::Large, Binary::Small] {
             let shape = Shape { binary, ..Shape::default() };

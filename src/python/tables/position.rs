@@ -176,18 +176,24 @@ pub(crate) fn check_inside(scan: &Scan, start: &Position, end: &Position) -> Res
     })
 }
 
+/// A scan with fixed offsets, and what differs from the offsets that it was to start at.
+pub(crate) struct Resumed {
+    pub(crate) scan: Scan,
+    /// A warning for each of them that its partition has not reached.
+    pub(crate) ahead: Vec<String>,
+    /// The least positions after the scan: it may end before its start, at an open transaction.
+    pub(crate) least: BTreeMap<i32, Offset>,
+}
+
 /// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be
-/// the next start. Also returns a warning for each of these offsets that its partition has not reached.
-pub(crate) fn resumed(
-    source: &SharedSource,
-    options: ScanOptions,
-    read_to_end: bool,
-) -> Result<(Scan, Vec<String>), ScanError> {
+/// the next start.
+pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: bool) -> Result<Resumed, ScanError> {
     let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
-    let Position::Offsets(starts) = &options.start else { return Ok((scan, Vec::new())) };
+    let as_asked = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
+    let Position::Offsets(starts) = &options.start else { return Ok(as_asked(scan)) };
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
     if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
-        return Ok((scan, Vec::new()));
+        return Ok(as_asked(scan));
     }
     if !matches!(options.end, Position::Time(_) | Position::Latest) {
         let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
@@ -208,7 +214,9 @@ pub(crate) fn resumed(
         )
     });
     let ahead = ahead.collect();
-    Ok((scan, ahead))
+    let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
+    let least = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
+    Ok(Resumed { scan, ahead, least })
 }
 
 /// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.

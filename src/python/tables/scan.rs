@@ -3,7 +3,7 @@
 //! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan.py`) and handles pyarrow, pandas,
 //! polars and DuckDB. This module is its native part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow_array::RecordBatchReader;
@@ -18,7 +18,7 @@ use strandline::arrow::scan::{BATCH_ROWS, INFERRED_FROM, Position};
 use strandline::arrow::schema::{Inferred, OnError};
 use strandline::arrow::source::SharedSource;
 use strandline::arrow::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanError, ScanOptions, Shape};
-use strandline::client::offsets::CommittedOffset;
+use strandline::client::offsets::{CommittedOffset, LATEST};
 use strandline::common::ids::{Offset, TopicPartition, Uuid};
 use strandline::protocol::ErrorCode;
 
@@ -27,6 +27,7 @@ use crate::source::Source;
 use crate::tables::batches::{NativeBatches, Warning};
 use crate::tables::capsules::{SCHEMA, STREAM};
 use crate::tables::origin::{Location, Origin, layout};
+use crate::tables::position::Resumed;
 use crate::tables::{pickling, position, store_logs};
 use crate::{runtime, source};
 
@@ -62,6 +63,8 @@ pub(crate) struct Fixed {
     pub(crate) lacks_fields: bool,
     /// The columns that were asked for: the name and the content of each.
     pub(crate) columns: Option<Vec<(String, String)>>,
+    /// See [`Resumed::least`].
+    pub(crate) least: BTreeMap<i32, Offset>,
 }
 
 /// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
@@ -75,8 +78,9 @@ pub(crate) fn make<'py>(
         (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
         _ => None,
     };
-    let Fixed { scan, auto, .. } = fix(py, origin, topic, given)?;
-    let native = NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new) };
+    let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
+    let native =
+        NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new), least };
     py.import("strandline.scan")?.getattr("Scan")?.call1((native,))
 }
 
@@ -142,7 +146,7 @@ pub(crate) fn fix<'py>(
     let source = open(py, origin, topic)?;
     let mut fixing = runtime::apart(move || {
         let partitions = options.partitions.clone();
-        let (scan, ahead) = position::resumed(&source, options, read_to_end)?;
+        let Resumed { scan, ahead, least } = position::resumed(&source, options, read_to_end)?;
         let as_given = columns;
         let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
@@ -181,9 +185,9 @@ pub(crate) fn fix<'py>(
         let shape = Shape { json: json.map(Arc::new), schemas, key_schemas, inferred, ..shape };
         let mut shape = shape.choose(columns.as_deref())?;
         shape.columns.retain(|(_, column)| headers || *column != Column::Headers);
-        Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead))
+        Ok((scan.with_shape(shape)?, lacks_fields, columns, ahead, least))
     })?;
-    let (scan, lacks_fields, columns, ahead) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
+    let (scan, lacks_fields, columns, ahead, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
     position::check_offset(&scan, &end, "end")?;
     if end == Position::Latest {
         position::check_offset(&scan, &start, "start")?;
@@ -201,7 +205,7 @@ pub(crate) fn fix<'py>(
         );
         source::warn(py, &[sentence])?;
     }
-    Ok(Fixed { scan, auto, lacks_fields, columns })
+    Ok(Fixed { scan, auto, lacks_fields, columns, least })
 }
 
 /// Parses the format of plain bytes. The error names the `others` too.
@@ -288,6 +292,8 @@ pub(crate) struct NativeScan {
     /// How another process finds the topic.
     place: Location,
     group: Option<Arc<StartGroup>>,
+    /// See [`Resumed::least`].
+    least: BTreeMap<i32, Offset>,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
@@ -295,7 +301,13 @@ type StartGroup = Home<(Arc<Source>, String)>;
 
 impl NativeScan {
     fn with(&self, scan: Scan) -> NativeScan {
-        NativeScan { scan: Home::new("scan", scan), auto: self.auto, place: self.place.clone(), group: None }
+        NativeScan {
+            scan: Home::new("scan", scan),
+            auto: self.auto,
+            place: self.place.clone(),
+            group: None,
+            least: self.least.clone(),
+        }
     }
 
     /// Returns the same rows with other columns.
@@ -326,6 +338,15 @@ impl NativeScan {
     #[getter]
     fn ranges(&self) -> PyResult<Vec<(i32, Offset, Offset)>> {
         Ok(self.scan.get()?.ranges().iter().map(|range| (range.partition, range.start, range.end)).collect())
+    }
+
+    /// The offset after its rows in each partition.
+    #[getter]
+    fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
+        let after = |(partition, _, end): (i32, Offset, Offset)| {
+            (partition, self.least.get(&partition).map_or(end, |least| end.max(*least)))
+        };
+        Ok(self.ranges()?.into_iter().map(after).collect())
     }
 
     /// The columns: the name and the content of each.
@@ -446,9 +467,26 @@ impl NativeScan {
                 return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_ID, sentence));
             }
         }
+        // An older scan must not take back a later one's commit. An offset after the end of the log is no such commit.
+        let committed = runtime::wait(py, admin.group_offsets(group, None))?.map_err(errors::client)?;
         let named = |(partition, offset)| (TopicPartition::new(topic, partition), CommittedOffset::new(offset));
-        let offsets = offsets.into_iter().map(named).collect();
-        runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(errors::client)
+        let mut offsets: HashMap<_, _> = offsets.into_iter().map(named).collect();
+        let latest = offsets.keys().map(|name| (name.clone(), LATEST)).collect();
+        let ends = runtime::wait(py, admin.list_offsets(&latest))?.map_err(errors::client)?;
+        for (name, known) in committed {
+            if let (Some(own), Some(end)) = (offsets.get_mut(&name), ends.get(&name))
+                && (own.offset..=end.offset).contains(&known.offset)
+            {
+                own.offset = known.offset;
+            }
+        }
+        runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(|error| match error.code() {
+            Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) => errors::coded(
+                code,
+                format!("group {group} has active members: a scan commits only for a group without"),
+            ),
+            _ => errors::client(error),
+        })
     }
 
     /// Return the same scan with column types that fit every value; this reads all records.
@@ -500,7 +538,7 @@ impl NativeScan {
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
         let (scan, place, auto) = pickling::read(py, state)?;
-        Ok(NativeScan { scan: Home::new("scan", scan), auto, place, group: None })
+        Ok(NativeScan { scan: Home::new("scan", scan), auto, place, group: None, least: BTreeMap::new() })
     }
 }
 

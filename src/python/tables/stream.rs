@@ -154,8 +154,11 @@ pub(crate) fn make<'py>(
         Some(seconds) => Duration::try_from_secs_f64(seconds)
             .map_err(|_| PyValueError::new_err(format!("max_wait is {seconds}: it must be seconds, at least 0")))?,
     };
-    let Fixed { scan, auto, lacks_fields, columns } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
     let mut parts: ScanParts = scan.parts();
+    for range in &mut parts.ranges {
+        range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
+    }
     if auto {
         // The layout that pyarrow can process.
         parts.shape.binary = Binary::Large;
