@@ -4529,7 +4529,8 @@ class NativeScan:
     def is_inferred(self) -> bool:
         """Whether the types of columns were inferred from a sample."""
     @property
-    def positions(self) -> dict[int, int]: ...
+    def positions(self) -> dict[int, int]:
+        """The offset after its rows in each partition."""
     @property
     def ends_at_time(self) -> bool:
         """Whether its end is a time."""
