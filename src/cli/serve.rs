@@ -39,7 +39,7 @@ pub(super) struct Serve {
     /// Address for metrics (/metrics) and health checks (/healthz, /readyz) over HTTP [default: none]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
-    /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline_replica=debug`
+    /// Log level on stderr: error, warn, info, debug, trace, or directives such as `info,strandline::replica=debug`
     #[arg(long, value_name = "LEVEL", default_value = "info", env = "STRANDLINE_LOG")]
     log_level: String,
     /// Read the settings and further commands from stdin: for a parent that runs a cluster of processes
