@@ -1,9 +1,10 @@
-//! The name constraints of CAs (RFC 5280, section 4.2.1.10), applied to a host that is only in a common name.
+//! The name constraints of CAs (RFC 5280, section 4.2.1.10), applied to a host that is only in a common name; and the key
+//! usages of a client's chain.
 
 use std::net::IpAddr;
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use x509_parser::extensions::GeneralSubtree;
+use x509_parser::extensions::{GeneralSubtree, KeyUsage};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Returns whether every CA above a certificate may sign for this host. Of several CAs with one name, all must.
@@ -12,17 +13,43 @@ pub(crate) fn allow<'a>(
     known: impl Iterator<Item = &'a CertificateDer<'a>>,
     host: &ServerName<'_>,
 ) -> bool {
+    above(certificate, known).iter().all(|ca| may_sign(ca, host))
+}
+
+/// Returns whether the key usages and the name constraints allow a client's certificate; rustls checks neither the first,
+/// nor a common name. As in OpenSSL, that name counts if it looks like a host and there are no alternative names.
+pub(crate) fn allow_client<'a>(
+    der: &CertificateDer<'_>,
+    presented: &'a [CertificateDer<'a>],
+    trusted: &'a [CertificateDer<'a>],
+) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let may = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
+        certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
+    };
+    let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
+    let names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    let mut hosts =
+        names.filter(|name| !has_names && name.contains('.')).filter_map(|name| ServerName::try_from(name).ok());
+    may(&certificate, KeyUsage::digital_signature)
+        && above(&certificate, presented.iter()).iter().all(|ca| may(ca, KeyUsage::key_cert_sign))
+        && hosts.all(|host| allow(&certificate, presented.iter().chain(trusted), &host))
+}
+
+/// Returns the CAs above a certificate.
+fn above<'a>(
+    certificate: &X509Certificate<'_>,
+    known: impl Iterator<Item = &'a CertificateDer<'a>>,
+) -> Vec<X509Certificate<'a>> {
     let mut others: Vec<_> = known.filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
-    let mut issuers = vec![certificate.issuer().as_raw().to_vec()];
+    let (mut issuers, mut found) = (vec![certificate.issuer().as_raw().to_vec()], Vec::new());
     while let Some(issuer) = issuers.pop() {
         for ca in others.extract_if(.., |other| other.subject().as_raw() == issuer) {
-            if !may_sign(&ca, host) {
-                return false;
-            }
             issuers.push(ca.issuer().as_raw().to_vec());
+            found.push(ca);
         }
     }
-    true
+    found
 }
 
 fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {

@@ -42,9 +42,11 @@ pub fn keys(json: &[u8]) -> Result<Vec<Key>, String> {
 fn key(json: &Value) -> Option<Key> {
     let text = |name: &str| json.get(name).and_then(Value::as_str);
     let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-    let operations = json.get("key_ops").and_then(Value::as_array);
-    if text("use").is_some_and(|purpose| purpose != "sig")
-        || operations.is_some_and(|all| !all.contains(&"verify".into()))
+    let may_verify = |operations: &Value| operations.as_array().is_some_and(|all| all.contains(&"verify".into()));
+    let given = |name: &str| json.get(name).filter(|value| !value.is_null());
+    if given("use").is_some_and(|purpose| purpose != "sig")
+        || given("alg").is_some_and(|algorithm| !algorithm.is_string())
+        || given("key_ops").is_some_and(|operations| !may_verify(operations))
     {
         return None;
     }
@@ -153,6 +155,9 @@ pub fn check_claims(token: &str, expected: &Expected, now: Timestamp) -> Result<
     if now >= expires.saturating_add(expected.skew) {
         return Err("it has expired".into());
     }
+    if claims.get("nbf").is_some_and(|begins| !begins.is_number() && !begins.is_null()) {
+        return Err("its nbf is no number".into());
+    }
     if issued > now + expected.skew || seconds("nbf").is_some_and(|begins| begins > now + expected.skew) {
         return Err("it is not valid yet".into());
     }
@@ -227,6 +232,7 @@ mod tests {
             ("aud", json!("other"), "audience"),
             ("exp", json!(null), "no exp"),
             ("iat", json!(now + 300), "not valid yet"),
+            ("nbf", json!("4102444800"), "no number"),
             ("sub", json!(" "), "no sub"),
         ] {
             let mut wrong = claims.clone();
@@ -260,6 +266,8 @@ mod tests {
         }
         for (field, header, problem) in [
             (("use", json!("enc")), &header, "for signatures"),
+            (("use", json!(["enc"])), &header, "for signatures"),
+            (("alg", json!(["RS512"])), &header, "for signatures"),
             (("key_ops", json!(["encrypt"])), &header, "for signatures"),
             (("alg", json!("ES384")), &header, "signature is wrong"),
             (("use", json!("sig")), &json!({"alg": "ES256", "crit": ["b64"]}), "requires the extensions"),

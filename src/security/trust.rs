@@ -32,7 +32,7 @@ const WEAK_SIGNATURES: [(&str, &str); 3] =
 /// The curves that are accepted.
 const CURVES: [&str; 2] = ["1.2.840.10045.3.1.7", "1.3.132.0.34"];
 
-/// Why the signature of a certificate cannot be verified: the end of a sentence about a certificate.
+/// Why a certificate is not accepted: the end of a sentence about a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Weak(String);
@@ -291,6 +291,10 @@ impl ClientCertVerifier for ClientTrust {
             {
                 current(end_entity, now).map(|_| ClientCertVerified::assertion())
             }
+            Ok(_) if !constraints::allow_client(end_entity, intermediates, &self.trusted) => {
+                let reason = "its key usage, that of a CA, or a CA's name constraints do not allow this client";
+                Err(CertificateError::Other(OtherError(Arc::new(Weak(reason.to_owned())))).into())
+            }
             verified => verified.map_err(|error| with_reason(error, end_entity, intermediates, &self.trusted)),
         }
     }
@@ -438,6 +442,29 @@ mod tests {
             let verified =
                 ClientTrust::new(provider(), vec![root], true).unwrap().verify_client_cert(&leaf, &[intermediate], now);
             assert_eq!(verified.is_ok(), usage == ClientAuth, "{usage:?} in certificate {restricted}");
+        }
+    }
+
+    #[test]
+    fn the_key_usages_and_the_common_name_of_a_client_are_checked() {
+        use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign, KeyEncipherment};
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        for (name, usages, is_accepted) in [
+            ("app.a.test", [KeyCertSign, DigitalSignature], true),
+            ("app", [KeyCertSign, DigitalSignature], true),
+            ("app.b.test", [KeyCertSign, DigitalSignature], false),
+            ("app", [DigitalSignature, DigitalSignature], false),
+            ("app", [KeyCertSign, KeyEncipherment], false),
+        ] {
+            let [root, intermediate, leaf] = chain(name, |all| {
+                let permitted_subtrees = vec![rcgen::GeneralSubtree::DnsName("a.test".to_owned())];
+                all[0].name_constraints =
+                    Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+                (all[1].key_usages, all[2].key_usages) = (vec![usages[0]], vec![usages[1]]);
+                all[2].is_ca = rcgen::IsCa::ExplicitNoCa;
+            });
+            let trust = ClientTrust::new(provider(), vec![root], true).unwrap();
+            assert_eq!(trust.verify_client_cert(&leaf, &[intermediate], now).is_ok(), is_accepted, "{name} {usages:?}");
         }
     }
 
