@@ -74,10 +74,18 @@ impl Source {
                 let name = unpacked.header().and_then(|header| header.filename());
                 (Packing::Gzip, name.map(|name| String::from_utf8_lossy(name).into_owned()))
             }
-            [0x28, 0xB5, 0x2F, 0xFD, ..] => (Packing::Zstd, None),
+            // A frame, or one that readers skip, with which pzstd begins.
+            [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => (Packing::Zstd, None),
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(plain)?).map_err(unreadable)?;
                 let (index, name) = only_entry(&mut archive)?;
+                if archive.offset() > 0
+                    || listed(&file, archive.central_directory_start()).map_err(plain)? > archive.len()
+                {
+                    return Err(
+                        "it is several zip archives, or one with two files of one name: unpack it first".to_owned()
+                    );
+                }
                 (Packing::Zip(archive, index), Some(name))
             }
             _ => (Packing::None, None),
@@ -177,6 +185,19 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
         return Err(format!("it is a zip archive with compression method {}: unpack it first", number(method)));
     }
     Ok((*index, name.clone()))
+}
+
+/// Counts the files in the list of a zip archive, which begins at `start`. The library keeps only the last one of each name.
+fn listed(file: &File, start: u64) -> io::Result<usize> {
+    let (mut list, mut header, mut count) = (BufReader::new(file), [0; 46], 0);
+    list.seek(io::SeekFrom::Start(start))?;
+    while list.read_exact(&mut header).is_ok() && header.starts_with(b"PK\x01\x02") {
+        // The lengths of the name, the extra fields and the comment.
+        let lengths = [28, 30, 32].map(|at| i64::from(u16::from_le_bytes([header[at], header[at + 1]])));
+        list.seek_relative(lengths.iter().sum())?;
+        count += 1;
+    }
+    Ok(count)
 }
 
 /// Returns the number of a compression method in the specification.
@@ -288,6 +309,7 @@ mod tests {
             gzip(text.as_bytes()),
             in_two,
             zstd::encode_all(text.as_bytes(), 1).unwrap(),
+            [&b"P*M\x18\0\0\0\0"[..], &zstd::encode_all(text.as_bytes(), 1).unwrap()].concat(),
             zip(&[("people.csv", 0, 8, text.as_bytes())]),
             zip(&[
                 ("data/", 0, 0, b""),
@@ -318,6 +340,8 @@ mod tests {
                 "it is a zip archive with 2 files (a.csv, b.csv, ...)",
             ),
             (&zip(&[("xl/workbook.xml", 0, 0, b""), ("xl/a.xml", 0, 0, b"")]), "it is an Excel workbook"),
+            (&zip(&[("a.csv", 0, 0, b"1"), ("a.csv", 0, 0, b"2")]), "it is several zip archives, or one with two"),
+            (&[zip(&[("a.csv", 0, 0, b"1")]), zip(&[("b.csv", 0, 0, b"22")])].concat(), "it is several zip archives"),
             (&zip(&[]), "it is an empty zip archive"),
             (&zip(&[("a.csv", 1, 0, b"")]), "it is a zip archive with a password"),
             (&zip(&[("a.csv", 0, 14, b"")]), "it is a zip archive with compression method 14"),
