@@ -5,26 +5,22 @@ It uses `sys.settrace`, so neither coverage nor a debugger sees the program's pr
 
 from __future__ import annotations
 
-import asyncio
-import dis
 import json
-import linecache
 import os
-import re
 import signal
 import site
 import sys
 import sysconfig
 import threading
 import time
-from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
+from strandline._explore import tasks
 from strandline._explore.schedule import Line
 from strandline._explore.search import MOST_HITS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Sequence
+    from collections.abc import Callable, Sequence
     from types import FrameType
 
     from strandline._explore.schedule import Fault
@@ -66,63 +62,6 @@ def _record(value: object) -> str | None:
     return f"{topic}[{partition}] offset {offset}" if isinstance(offset, int) and offset >= 0 else None
 
 
-class _Stallable(Coroutine[Any, Any, Any]):
-    """The coroutine of a task. Once it is stalled, it is not resumed after its next `await`."""
-
-    def __init__(self, inner: Coroutine[Any, Any, Any]) -> None:
-        self._inner = inner
-        self.forever: asyncio.Future[None] | None = None
-
-    def send(self, value: Any) -> Any:
-        return self._inner.send(value) if self.forever is None else next(self.forever.__await__())
-
-    def throw(self, *error: Any) -> Any:
-        if self.forever is None:
-            return self._inner.throw(*error)
-        # A cancellation or a timeout has cancelled the last future.
-        self.forever = self.forever.get_loop().create_future()
-        return self.send(None)
-
-    def close(self) -> None:
-        self._inner.close()
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self._inner.__await__()
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
-
-
-def _make_tasks_stallable() -> None:
-    def patch(loop: Any) -> None:
-        create = loop.create_task
-        loop.create_task = lambda self, coro, **options: create(self, _Stallable(coro), **options)
-
-    patch(asyncio.BaseEventLoop)
-    if uvloop := sys.modules.get("uvloop"):
-        patch(uvloop.Loop)
-
-
-def _awaiting_task(frame: FrameType) -> _Stallable | None:
-    """Return the coroutine of the current task if the frame's line has an `await`."""
-    source = linecache.getline(frame.f_code.co_filename, frame.f_lineno)
-    if source:
-        awaits = re.search(r"\b(await|async)\b", source) is not None
-    else:
-        # The cells of a notebook have no file.
-        starts = dict(dis.findlinestarts(frame.f_code))
-        line, awaits = None, False
-        for instruction in dis.get_instructions(frame.f_code):
-            line = starts.get(instruction.offset, line)
-            awaits |= line == frame.f_lineno and instruction.opname in ("GET_AWAITABLE", "GET_ANEXT")
-    try:
-        task = asyncio.current_task() if awaits else None
-    except RuntimeError:
-        return None
-    coroutine = task.get_coro() if task else None
-    return coroutine if isinstance(coroutine, _Stallable) else None
-
-
 class Tracer:
     """Traces the files outside the installed packages, and the files and folders in `also`."""
 
@@ -137,12 +76,13 @@ class Tracer:
         self._is_traced: dict[str, bool] = {}
         self._hits: dict[tuple[str, int], int] = {}
         self._records: set[str] = set()
-        self._stalled: list[object] = []
+        # The task that stalls at its next line that awaits a library.
+        self._slow_task: object = None
 
     def start(self) -> None:
         """Trace this thread and all new ones."""
         if self._fault and self._fault.kind == "stall":
-            _make_tasks_stallable()
+            tasks.prepare()
         threading.settrace(self._call)
         sys.settrace(self._call)
 
@@ -178,15 +118,20 @@ class Tracer:
             if is_file and (line, number) == (point.line, point.number):
                 self._fault = None
                 self._apply(fault, frame)
+        if self._slow_task is not None and tasks.awaiting(frame) is self._slow_task:
+            # The program's own coroutine may never suspend, and then no other task could run here.
+            callee = tasks.awaited_file(frame)
+            if callee is None or not self._selects(callee):
+                self._slow_task = None
+                tasks.stall()
         return self._line
 
     def _apply(self, fault: Fault, frame: FrameType) -> None:
-        task = _awaiting_task(frame) if fault.kind == "stall" else None
+        task = tasks.awaiting(frame) if fault.kind == "stall" else None
         emit(self._events, "fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:
             # Blocking the thread would also stop the timers of a client in the same event loop.
-            task.forever = asyncio.get_running_loop().create_future()
-            self._stalled.append(asyncio.current_task())
+            self._slow_task = task
         elif fault.kind == "stall":
             threading.Event().wait()
         else:
