@@ -6,22 +6,26 @@ import dataclasses
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from numbers import Number
 from typing import Literal, TypeAlias
 
 Expectation: TypeAlias = Literal["at_least_once", "at_most_once", "exactly_once"]
 Verdict: TypeAlias = Literal["clean", "lost", "doubled", "stuck", "not reached"]
 
 EXPECTATIONS = ("at_least_once", "at_most_once", "exactly_once")
+_NAN = object()
 
 
 def _key(item: object) -> Hashable:
-    """Return a value that is equal for equal items, also for lists and dicts."""
+    """Return a value that is equal for equal items, also for lists, dicts and NaN."""
+    if isinstance(item, Number) and item != item:
+        return _NAN
     if isinstance(item, Mapping):
-        return dict, frozenset((key, _key(value)) for key, value in item.items())
+        return dict, frozenset((_key(key), _key(value)) for key, value in item.items())
     if isinstance(item, list | tuple):
         return tuple(map(_key, item))
     if isinstance(item, AbstractSet):
-        return frozenset(item)
+        return frozenset(map(_key, item))
     if dataclasses.is_dataclass(item) and not isinstance(item, type):
         return type(item), _key(dataclasses.astuple(item))
     if not isinstance(item, Hashable):
