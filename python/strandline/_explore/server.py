@@ -2,6 +2,7 @@
 
 The test's process has a broker with threads, so it cannot fork. Orders are lines of JSON on the standard input. Each
 instance leads a process group, which is killed when the instance ends, and when the test's end of the pipe closes.
+On Linux the server also adopts and kills the processes that have left such a group.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import inspect
 import json
 import os
 import pickle
+import re
 import select
 import signal
 import sys
@@ -34,6 +36,7 @@ INSIDE = "STRANDLINE_EXPLORED"
 # An instance prints the stacks of its threads when it gets this signal.
 STACK = signal.SIGUSR2
 _PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 
 
 def _import(name: str, file: str) -> None:
@@ -83,11 +86,14 @@ def _fork_on_orders(orders: int, parent: int) -> dict[str, Any] | None:
     # The file of events names an instance.
     children: dict[str, int] = {}
     unread = b""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    # Processes that the import has started serve all instances.
+    shared = _child_processes()
     while os.getppid() == parent:
         ready, _, _ = select.select([orders, woken], [], [], 1.0)
         if woken in ready:
             os.read(woken, 4096)
-        _reap(children, os.WNOHANG)
+        _reap(children, os.WNOHANG, shared)
         if orders not in ready:
             continue
         if not (data := os.read(orders, 65536)):
@@ -107,7 +113,8 @@ def _fork_on_orders(orders: int, parent: int) -> dict[str, Any] | None:
                 return dict(order)
     for pid in children.values():
         _signal(pid, signal.SIGKILL, True)
-    _reap(children, 0)
+    _reap(children, 0, set())
+    _kill_orphans(set())
     return None
 
 
@@ -127,20 +134,49 @@ def _signal(pid: int, number: int, is_for_group: bool) -> None:
         (os.killpg if is_for_group else os.kill)(pid, number)
 
 
-def _reap(children: dict[str, int], options: int) -> None:
+def _prctl(option: int, value: int) -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value))
+
+
+def _child_processes() -> set[int]:
+    """Return the children of this process; none on a system without `/proc`."""
+    children, own = set(), os.getpid()
+    for name in filter(str.isdigit, os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()):
+        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
+            if int(stat.read().rpartition(b")")[2].split()[1]) == own:
+                children.add(int(name))
+    return children
+
+
+def _kill_orphans(spared: set[int]) -> None:
+    """Kill the other children of the server. It adopts their children then, and kills those too."""
+    spared = set(spared)
+    while orphans := _child_processes() - spared:
+        for pid in orphans:
+            try:
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+            except OSError:
+                spared.add(pid)
+
+
+def _reap(children: dict[str, int], options: int, shared: set[int]) -> None:
     for events, pid in list(children.items()):
         ended, status = os.waitpid(pid, options)
         if ended:
             del children[events]
             _signal(pid, signal.SIGKILL, True)
+            _kill_orphans({*children.values(), *shared})
             # The run's folder may be deleted already.
             with suppress(FileNotFoundError), open(events, "ab") as file:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
 def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server: int) -> None:
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    # The instance adopts its own daemons, so that the server gets only those of instances that have ended.
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     if os.getppid() != server:
         os._exit(1)
     output = os.open(order["output"], os.O_WRONLY | os.O_APPEND)
@@ -165,7 +201,7 @@ def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server:
         return os.path.exists(order["stop"])
 
     run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
-    arguments = [run] if _takes_run(program) else []
+    arguments = [run] if takes_run(program) else []
     if order["traces"]:
         Tracer(events, traced, parse(order["fault"])[0] if order["fault"] else None).start()
     try:
@@ -176,9 +212,15 @@ def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server:
         sys.settrace(None)
 
 
-def _takes_run(program: Any) -> bool:
+def takes_run(program: Any) -> bool:
+    """Return whether a function gets the `Run`. An optional parameter, as in `main(argv=None)`, must name it."""
     try:
-        inspect.signature(program).bind(None)
-    except TypeError:
+        signature = inspect.signature(program)
+        [name] = signature.bind(None).arguments
+    except (TypeError, ValueError):
         return False
-    return True
+    first = signature.parameters[name]
+    if first.kind is first.VAR_POSITIONAL:
+        # A decorator's wrapper passes it on, but a command of click would parse it.
+        return inspect.isfunction(program)
+    return first.default is first.empty or name == "run" or re.search(r"\bRun\b", str(first.annotation)) is not None
