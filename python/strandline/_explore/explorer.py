@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline._explore import judge, search
 from strandline._explore.report import ExplorationError, Finding, Report, Result, hint
 from strandline._explore.schedule import KINDS, Line, name_of
-from strandline._explore.trial import Course, Rules, Trial
+from strandline._explore.trial import Cancelled, Course, Rules, Trial
 
 if TYPE_CHECKING:
     from strandline._explore.judge import Expectation
@@ -71,6 +71,14 @@ def unfinished(name: str, course: Course) -> ExplorationError:
     return ExplorationError(f"{name} does not finish without any fault: {course.stuck}{advice * needs_advice}")
 
 
+def _unjudged(schedule: Schedule, story: list[str], error: Exception) -> ExplorationError:
+    """Return the error for a run with faults in which `outcome` or `done` has raised an exception."""
+    lines = [f'the run with the schedule "{name_of(schedule)}" cannot be judged: {type(error).__name__}: {error}']
+    lines += [f"  {number}. {step}" for number, step in enumerate(story, 1)]
+    lines.append("outcome= and done= must also return if work is lost or half done, as when a file is missing")
+    return ExplorationError("\n".join(lines))
+
+
 class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
@@ -107,8 +115,13 @@ class Explorer:
             trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, rules, self._cancelled)))
             if self._options.reset is not None:
                 self._options.reset(trial.run)
-            course = trial.play(schedule)
-            return _Played(schedule, course, [] if course.stuck else self._work(trial.run, course))
+            try:
+                course = trial.play(schedule)
+                return _Played(schedule, course, [] if course.stuck else self._work(trial.run, course))
+            except Exception as error:
+                if not schedule or isinstance(error, Cancelled | ExplorationError):
+                    raise
+                raise _unjudged(schedule, trial.story(), error) from error
 
     def _work(self, run: Run, course: Course) -> list[object]:
         if self._options.outcome is None:
@@ -145,6 +158,7 @@ class Explorer:
         self._rules = replace(
             self._rules,
             quiet=max(self._rules.quiet, 0.1 + 1.25 * min(course.longest_pause for course in courses)),
+            commit_interval=0.1 + 1.1 * min(course.until_commit for course in courses),
             inputs=frozenset().union(*(course.inputs for course in courses)),
             steady=points.steady,
             reaches_end=all(course.reaches_end for course in courses),

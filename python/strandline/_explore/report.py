@@ -13,7 +13,11 @@ if TYPE_CHECKING:
 
 
 class ExplorationError(RuntimeError):
-    """The program cannot be explored: without any fault it fails, does not finish, or does different work each time."""
+    """The program cannot be explored.
+
+    Without any fault it fails, does not finish, or does different work each time. Or `outcome` or `done` raises an
+    exception after a fault.
+    """
 
 
 @dataclass(frozen=True)

@@ -106,6 +106,10 @@ class Traffic:
         """Return when the program first fetched after this time."""
         return next((time for time in self._fetches if time >= since), None)
 
+    def first_commit(self) -> float | None:
+        """Return when the program first committed an offset after a record, outside a transaction."""
+        return next((moment(row) for row in self.writes() if row.api == "OffsetCommit" and row.offset), None)
+
     def points(self, since: float, until: float) -> list[tuple[float, Point]]:
         """Return the requests of the instance that ran between these times as points, each with its time."""
         counts: Counter[str] = Counter()

@@ -66,6 +66,8 @@ class Rules:
     """How much longer than needed the program is idle before it is stopped."""
     quiet: float = 0.3
     """How long the client's timers need for what they do in the background."""
+    commit_interval: float = 0.0
+    """How long the client's timer for commits needs at most."""
     inputs: frozenset[Input] = frozenset()
     steady: frozenset[tuple[str, int]] = frozenset()
     """The lines that do work, unlike those of idle polls."""
@@ -87,6 +89,8 @@ class Course:
     written: list[str] = field(default_factory=list)
     reaches_end: bool = False
     longest_pause: float = 0.0
+    until_commit: float = 0.0
+    """The time from the start to the first commit. Unlike a pause, it includes a whole interval of a commit timer."""
 
 
 class Trial:
@@ -106,6 +110,7 @@ class Trial:
         self._traffic = Traffic()
         self._instances: list[Instance] = []
         self._zombie: Instance | None = None
+        self._is_restart_deferred = False
         self._pending: list[Fault] = []
         self._armed: list[Fault] = []
         self._interrupted: set[int] = set()
@@ -141,20 +146,24 @@ class Trial:
                 self._wait(lambda: not offsets.has_open_transactions(self._admin))
         except _Stuck as reason:
             stuck = self._explain(str(reason))
-        inputs = self._inputs()
-        steps = [*self._steps, *of_requests(self._traffic.writes(), self._stalls, len(inputs) == 1)]
+        started = self._instances[0].started
         first_fetch = self._traffic.first_fetch(0.0) or math.inf
         moments = [at for at in self._progress if first_fetch <= at < (self._instances[0].stopped or math.inf)]
         return Course(
             stuck=stuck,
             is_reached=not self._pending,
-            story=story(steps),
+            story=self.story(),
             points=self._points(),
-            inputs=inputs,
+            inputs=self._inputs(),
             written=self._traffic.written(),
             reaches_end=not schedule and self._is_at_end(),
             longest_pause=max((later - earlier for earlier, later in pairwise(moments)), default=0.0),
+            until_commit=(self._traffic.first_commit() or started) - started,
         )
+
+    def story(self) -> list[str]:
+        """Return what has happened so far."""
+        return story([*self._steps, *of_requests(self._traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
     def _step(self) -> bool:
         """Look at the run once, and act. Return whether it has ended."""
@@ -167,14 +176,17 @@ class Trial:
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
             if self._is_settled() or self._idle() > _GRACE + self._rules.quiet + self._startup():
-                self._zombie.signal(signal.SIGCONT)
-                self._zombie = None
-                self._note("fault", "the first instance goes on")
+                self._wake(self._zombie)
         elif any(instance.stopped is None for instance in self._living()) and self._is_settled():
             for instance in self._living():
                 instance.stop()
             self._progress.append(time.time())
         return not self._living()
+
+    def _wake(self, zombie: Instance) -> None:
+        zombie.signal(signal.SIGCONT)
+        self._zombie = None
+        self._note("fault", "the first instance goes on")
 
     def _tick(self) -> None:
         if self._cancelled.wait(_TICK):
@@ -190,7 +202,7 @@ class Trial:
             has_progress |= is_work or event["event"] in ("poll", "fault", "exit")
         if has_progress:
             self._progress.append(time.time())
-        if self._idle() > self._rules.timeout + self._rules.quiet:
+        if self._idle() > self._rules.timeout + max(self._rules.quiet, self._rules.commit_interval):
             raise _Stuck(f"it has made no progress for {self._rules.timeout:g} s")
         if time.time() - self._began > self._rules.longest:
             raise _Stuck(f"it has not finished after {self._rules.longest:g} s")
@@ -220,6 +232,7 @@ class Trial:
 
     def _start(self) -> None:
         """Start an instance, and set the faults that it gets."""
+        self._is_restart_deferred = False
         faults = for_one_instance(tuple(self._pending))
         for fault in faults:
             if not isinstance(fault.point, Line) and self._armed.count(fault) < faults.count(fault):
@@ -254,7 +267,7 @@ class Trial:
             self._pending.remove(fault)
             self._last_fault = moment(row)
             if fault.kind == "hold":
-                self._wait_quiet()
+                self._wait_quiet(may_commit=fault.point.api != "OffsetCommit")
             if fault.kind != "lose":
                 self._kill(current, "the program is killed")
                 return True
@@ -281,7 +294,7 @@ class Trial:
             self._start()
             self._last_fault = self._instances[-1].started
         elif fault.kind == "stall":
-            self._wait_quiet()
+            self._wait_quiet(may_commit=True)
             # If another thread goes on polling, the requests are the program's own.
             if not any(other["event"] == "poll" and other["time"] > event["time"] for other in current.events):
                 self._stalls.append((event["time"], time.time()))
@@ -289,13 +302,14 @@ class Trial:
         else:
             self._kill(current, None)
 
-    def _wait_quiet(self) -> None:
+    def _wait_quiet(self, *, may_commit: bool) -> None:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""
         quiet = self._rules.quiet
-        until = time.time() + min(10 * quiet, self._rules.timeout)
+        earliest = time.time() + (self._rules.commit_interval if may_commit else 0.0)
+        until = earliest + min(10 * quiet, self._rules.timeout)
         # If the machine pauses, the client's timers pause too. Counting ticks leaves that time out.
         ticks = 0
-        while (self._idle() < quiet or 2 * ticks * _TICK < quiet) and time.time() < until:
+        while (time.time() < earliest or self._idle() < quiet or 2 * ticks * _TICK < quiet) and time.time() < until:
             known = len(self._progress)
             self._tick()
             ticks = ticks + 1 if len(self._progress) == known else 0
@@ -318,6 +332,8 @@ class Trial:
         """Start the program again if it has ended by itself too early, and return whether it was."""
         if current.exit_code == 0 and (not self._rules.reaches_end or self._is_at_end()):
             return False
+        if self._defers_restart(current):
+            return False
         if current.exit_code == 0 and self._traffic.first_fetch(current.started) is not None:
             # If it ends at the same offsets twice, it has nothing left to do, and the outcome decides.
             before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
@@ -331,6 +347,15 @@ class Trial:
         last = current.output(1)
         self._restart("the program ends" if current.exit_code == 0 else f"the program fails ({last[:200]})")
         return True
+
+    def _defers_restart(self, current: Instance) -> bool:
+        """Let a zombie go on before a restart, because the second instance may have ended at a lock that it holds."""
+        if self._zombie is not None:
+            last = current.output(1)[:200]
+            self._note("fault", "the second instance " + (f"fails ({last})" if current.exit_code else "ends"))
+            self._wake(self._zombie)
+        self._is_restart_deferred = bool(self._living()) and self._idle() < _GRACE + self._rules.quiet
+        return self._is_restart_deferred
 
     def _position(self) -> str:
         positions = offsets.positions(self._admin, self._inputs())
@@ -367,7 +392,8 @@ class Trial:
         if self._checked == len(self._progress) and self._finished_since is None and now < self._next_check + 0.3:
             return False
         self._next_check, self._checked = now + _BEFORE_STOP, len(self._progress)
-        if not (current.exit_code is not None or self._is_finished()):
+        has_ended = current.exit_code is not None and not self._is_restart_deferred
+        if not (has_ended or self._is_finished()):
             self._finished_since = None
             return False
         self._finished_since = self._finished_since or now
