@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from strandline._explore import offsets
+from strandline._explore import comparison, offsets
 from strandline._explore.explorer import Explorer, Options, unfinished
 from strandline._explore.judge import EXPECTATIONS
 from strandline._explore.launcher import Launcher
@@ -64,6 +64,7 @@ def explore(
     program : callable or list of str
         A function or coroutine function that takes a `Run`, or nothing. Or a command, in which `{bootstrap_servers}`
         and `{folder}` are replaced. Both get the variables `KAFKA_BOOTSTRAP_SERVERS` and `STRANDLINE_RUN_FOLDER`.
+        A parameter with a default gets the `Run` only if it is named `run` or annotated as one.
     seed : callable, optional
         Gets a `Cluster` once, and writes the program's input. A few records are enough.
     outcome : callable, optional
@@ -108,6 +109,7 @@ def explore(
     ------
     ExplorationError
         If without any fault the program fails, does not finish, does nothing, or does different work each time.
+        Also if `outcome` or `done` raises an exception after a fault; the error has the schedule and the story.
     """
     if expect not in EXPECTATIONS:
         raise ValueError(f"expect is {expect!r}: it must be one of {', '.join(EXPECTATIONS)}")
@@ -160,7 +162,8 @@ def replay(
     ignore : list of str, optional
         Headers and fields of JSON values that do not count, as in `Cluster.diff`. Timestamps and offsets never count.
     by : {"key", "offset"}, default "key"
-        Match the records of each key in their order, or those of each partition.
+        Match the records of each key in their order, or those of each partition. If the records of a key, or those
+        without one, are in several partitions, "key" matches them in any order.
     topics : list of str, optional
         The topics to compare; by default those that either version wrote to.
     rewind : bool, default True
@@ -181,6 +184,8 @@ def replay(
     ------
     ExplorationError
         If a version fails or does not finish, or neither writes to a topic.
+    ValueError
+        If one of `topics` does not exist, or neither version writes to any of them.
     """
     _check_positive(timeout=timeout)
     if isinstance(ignore, str) or isinstance(topics, str):
@@ -215,8 +220,9 @@ def replay(
                 "neither version has written to a topic, so there is nothing to compare: "
                 "the snapshot must have records that their groups have left to read"
             )
-        compared = sorted(written) if topics is None else list(topics)
-        return forks["new"].diff(forks["old"], topics=compared, ignore=["timestamp", "offset", *ignore], by=by)
+        existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
+        compared = comparison.chosen(topics, written, existing)
+        return comparison.differences(forks["new"], forks["old"], compared, ignore, by)
 
 
 def _check_positive(**values: float) -> None:

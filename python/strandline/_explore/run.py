@@ -101,18 +101,23 @@ class Run:
         topic : str
             Its name.
         """
-        with connect(self.bootstrap_servers, client_id=EXPLORER) as client:
-            if topic not in client.admin().list_topics(internal=True):
-                return []
-            with client.consumer(
-                topic,
-                auto_offset_reset="earliest",
-                isolation_level="read_committed",
-                fetch_max_wait_ms=10,
-                stop_at_end=True,
-            ) as consumer:
-                return sorted(consumer, key=lambda message: (message.partition, message.offset))
+        return committed(self.bootstrap_servers, topic)
 
     def __repr__(self) -> str:
         """Show the address and the folder."""
         return f"<Run at {self.bootstrap_servers} in {self.folder}>"
+
+
+def committed(bootstrap_servers: str, topic: str) -> list[Message]:
+    """Return the committed records of a topic, by partition and offset."""
+    with connect(bootstrap_servers, client_id=EXPLORER) as client:
+        if topic not in client.admin().list_topics(internal=True):
+            return []
+        with client.consumer(
+            topic,
+            auto_offset_reset="earliest",
+            isolation_level="read_committed",
+            fetch_max_wait_ms=10,
+            stop_at_end=True,
+        ) as consumer:
+            return sorted(consumer, key=lambda message: (message.partition, message.offset))
