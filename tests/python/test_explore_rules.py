@@ -1,13 +1,18 @@
 """The pure parts of the explorer: names of schedules, the order of the search, verdicts, progress and stories."""
 
 from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
 
 import pytest
 
-from strandline._explore import judge, search
+import strandline as sl
+from strandline._explore import comparison, judge, search
 from strandline._explore.schedule import KINDS, Commit, Fault, Line, Nth, for_one_instance, name_of, parse
+from strandline._explore.server import takes_run
 from strandline._explore.story import Step, of_requests, story
 from strandline._explore.traffic import EXPLORER, Input, Traffic
+from strandline.explore import Run
 from strandline.requests import Request
 
 
@@ -115,3 +120,50 @@ def test_a_story_goes_from_the_last_poll_to_the_restart() -> None:
         "its client commits offset 2 in the background",
         "killed",
     ]
+
+
+def test_nan_equals_nan_in_an_outcome() -> None:
+    def work() -> list[object]:
+        return [float("nan"), {"tip": float("nan")}, (Decimal("nan"),), {float("nan")}, {float("nan"): 1}]
+
+    assert judge.without(work(), work()) == []
+    assert len(judge.without(work(), [0.0, {"tip": None}, "nan"])) == 5
+
+
+def test_an_optional_parameter_gets_the_run_only_if_it_names_it() -> None:
+    def annotated(context: Run | None = None) -> None: ...
+
+    class Command:
+        def __call__(self, *arguments: object) -> None: ...
+
+    assert all(map(takes_run, [lambda context: 0, lambda run=None: 0, annotated, lambda *arguments: 0]))
+    assert not any(map(takes_run, [lambda: 0, lambda argv=None: 0, partial(lambda x: 0, 1), Command()]))
+
+
+def test_the_first_commit_is_the_first_after_a_record() -> None:
+    traffic = Traffic()
+    traffic.add([row(1, "OffsetCommit", offset=0), row(2, "Produce", offset=4)])
+    assert traffic.first_commit() is None
+    traffic.add([row(5, "OffsetCommit", offset=1), row(9, "OffsetCommit", offset=2)])
+    assert traffic.first_commit() == pytest.approx(5, abs=0.01)
+
+
+@pytest.mark.parametrize("topics", [["invoice"], ["invoices", "refund"], ["orders"], []])
+def test_topics_that_cannot_differ_are_refused(topics: list[str]) -> None:
+    written, existing = {"invoices"}, {"orders", "invoices", "refunds"}
+    with pytest.raises(ValueError, match="the versions write to invoices"):
+        comparison.chosen(topics, written, existing)
+    assert comparison.chosen(["invoices", "refunds"], written, existing) == ["invoices", "refunds"]
+
+
+def test_only_records_without_an_order_are_paired() -> None:
+    def records(*partitions: bytes) -> list[sl.Message]:
+        return [
+            sl.Message("t", partition, offset, value=b'{"id": %d, "at": {"ms": %d}}' % (number, partition))
+            for partition, numbers in enumerate(partitions)
+            for offset, number in enumerate(numbers)
+        ]
+
+    assert comparison.pairs(records(b"ab"), records(b"ba"), ["at.ms"]) == {}
+    assert comparison.pairs(records(b"ba", b"ac"), records(b"abd"), ["value.at.ms"]) == {0: 1, 1: 0}
+    assert comparison.pairs(records(b"b", b"a"), records(b"ab"), []) == {0: 1}
