@@ -120,7 +120,7 @@ def test_the_session_of_one_member_ends(cluster: sl.Cluster, protocol: str) -> N
         with pytest.raises(sl.errors.UnknownMemberIdError, match='member "other" of group "g"'):
             cluster.end_session("g", "other")
         # The member would join again.
-        for api in ("Heartbeat", "ConsumerGroupHeartbeat"):
+        for api in ("Heartbeat", "JoinGroup", "ConsumerGroupHeartbeat"):
             cluster.brokers[0].hold_requests(api)
         cluster.end_session("g", member.member_id)
         assert cluster.group("g").describe().members == []
