@@ -27,7 +27,7 @@ use strandline_snapshot::CopyError;
 
 use super::access::CONTROLLERS;
 use super::links::Links;
-use super::members::{Members, Roster};
+use super::members::{Members, Roster, check_single};
 use super::network::Network;
 use super::orders::{Birth, Bound};
 use super::runner::{BrokerState, Changes, Runner};
@@ -218,8 +218,9 @@ impl LocalCluster {
     /// Starts a single broker with these settings.
     ///
     /// # Errors
-    /// [`LocalError::Start`].
+    /// [`LocalError::Start`], [`LocalError::Members`].
     pub async fn alone(settings: BrokerSettings) -> Result<LocalCluster, LocalError> {
+        check_single(&settings)?;
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
         // The broker's id is not known before its settings are read, and a network of one broker needs no id.

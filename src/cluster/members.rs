@@ -13,9 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
+use strandline_config::rules;
 use strandline_log::fs::{Durability, FileSystem, read_file, replace_file};
+use strandline_log::meta_properties::MetaProperties;
 
 use super::local::{LocalError, Member, voters};
+use super::settings::BrokerSettings;
 
 const FILE: &str = "brokers.json";
 /// The largest size of that file.
@@ -104,14 +107,12 @@ impl Roster {
         let path = data_dir.join(FILE);
         let fail = |source| LocalError::DataDir { path: path.clone(), source };
         let Some(bytes) = read_file(fs, &path, LARGEST).map_err(fail)? else {
+            check_folders(fs, data_dir, count)?;
             return Ok(Roster::of((0..count).collect()));
         };
         let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| fail(io::Error::other(error)))?;
         if usize::try_from(count) != Ok(roster.brokers.len()) {
-            let (dir, ids, have) = (data_dir.display(), &roster.brokers, roster.brokers.len());
-            return Err(LocalError::Members(format!(
-                "brokers is {count}, and {dir} has the brokers {ids:?}: it must be {have}"
-            )));
+            return Err(wrong_count(data_dir, count, &roster.brokers));
         }
         Ok(roster)
     }
@@ -123,4 +124,42 @@ impl Roster {
             .and_then(|bytes| replace_file(fs, &path, &bytes, durability));
         written.map_err(|source| LocalError::DataDir { path, source })
     }
+}
+
+/// Refuses to start a single broker in the data dir of several, because it would take their folders for stray partitions.
+pub(super) fn check_single(settings: &BrokerSettings) -> Result<(), LocalError> {
+    // The start reports invalid settings.
+    let Ok(values) = settings.values() else { return Ok(()) };
+    rules::data_dirs(&values).iter().try_for_each(|dir| check_folders(settings.file_system.as_ref(), Path::new(dir), 1))
+}
+
+/// Refuses a number of brokers that cannot serve the data in `data_dir`. Brokers without a vote may be left out: they are down.
+fn check_folders(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<(), LocalError> {
+    // The start creates a missing folder, and reports one that cannot be read.
+    let entries = fs.list(data_dir).unwrap_or_default();
+    // A partition of the topic "broker" has such a name too, but no meta.properties.
+    let id_of = |name: &str| {
+        let id = name.strip_prefix("broker-")?.parse::<NodeId>().ok()?;
+        MetaProperties::is_in(fs, &data_dir.join(name)).then_some(id)
+    };
+    let mut ids: Vec<NodeId> = entries.iter().filter_map(|entry| id_of(&entry.name)).collect();
+    ids.sort_unstable();
+    if ids.is_empty() {
+        if count > 1 && MetaProperties::is_in(fs, data_dir) {
+            let dir = data_dir.display();
+            return Err(LocalError::Members(format!(
+                "brokers is {count}, and {dir} has the data of a single broker: it must be 1"
+            )));
+        }
+        return Ok(());
+    }
+    if count == 1 || usize::try_from(count).is_ok_and(|count| voters(count) < voters(ids.len())) {
+        return Err(wrong_count(data_dir, count, &ids));
+    }
+    Ok(())
+}
+
+fn wrong_count(data_dir: &Path, count: NodeId, ids: &[NodeId]) -> LocalError {
+    let (dir, have) = (data_dir.display(), ids.len().max(2));
+    LocalError::Members(format!("brokers is {count}, and {dir} has the brokers {ids:?}: it must be {have}"))
 }
