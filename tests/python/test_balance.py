@@ -16,7 +16,7 @@ import pytest
 
 import strandline as sl
 from strandline import errors
-from strandline.types import MoveProgress
+from strandline.types import Acl, MoveProgress
 from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -226,6 +226,53 @@ def test_all_first_brokers_are_replaced_and_the_data_dir_opens_again(tmp_path: P
     with sl.Cluster(tmp_path / "data", brokers=2) as cluster:
         cluster.wait_healthy(120)
         assert (cluster.add_broker().id, cluster.topic("flights").scan().count()) == (4, 20)
+
+
+@pytest.mark.parametrize(("had", "wrong"), [(3, [1, 2]), (1, [3])])
+def test_a_data_dir_is_refused_with_other_brokers(tmp_path: Path, had: int, wrong: list[int]) -> None:
+    with sl.Cluster(tmp_path, brokers=had) as cluster:
+        # The folder of its partition has the name of a broker's.
+        cluster.create_topic("broker")
+    files = sorted(tmp_path.rglob("*"))
+    for count in wrong:
+        with pytest.raises(errors.InvalidRequestError, match=f"brokers is {count}, and .*: it must be {had}"):
+            sl.Cluster(tmp_path, brokers=count)
+    assert sorted(tmp_path.rglob("*")) == files
+    with sl.Cluster(tmp_path, brokers=had) as cluster:
+        assert "broker" in cluster.admin().list_topics()
+
+
+@pytest.mark.parametrize("is_denied", [False, True])
+def test_a_broker_with_hidden_topics_is_not_empty(is_denied: bool) -> None:
+    acls = [Acl("User:op", "ALL", "CLUSTER", "kafka-cluster")]
+    if is_denied:
+        acls += [Acl("User:op", "ALL", "TOPIC", "*"), Acl("User:op", "ALL", "TOPIC", "flights", permission="DENY")]
+    with sl.Cluster(brokers=2, users={"op": "secret"}, acls=acls) as cluster:
+        filled(cluster, partitions=2, factor=1)
+        with sl.connect(**cluster.client_config("op")) as client:
+            admin = client.admin()
+            with pytest.raises(errors.TopicAuthorizationFailedError, match="has replicas of topic flights"):
+                admin.drain(1)
+        cluster.broker(1).stop()
+        with sl.connect(**cluster.client_config("op")) as client:
+            admin = client.admin()
+            with pytest.raises(errors.TopicAuthorizationFailedError, match="DESCRIBE on all topics"):
+                admin.drain(1)
+            with pytest.raises(errors.TopicAuthorizationFailedError, match="DESCRIBE on all topics"):
+                admin.unregister(1)
+
+
+def test_a_move_names_its_only_source_if_that_is_down() -> None:
+    def interrupt(progress: MoveProgress) -> None:
+        if progress.waiting_for == [1]:
+            raise InterruptedError
+
+    with sl.Cluster(brokers=2) as cluster:
+        topic, admin = cluster.create_topic("flights", partitions=2, replication_factor=1), cluster.admin()
+        index = [partition.replicas for partition in topic.describe().partitions].index([1])
+        cluster.broker(1).stop()
+        with pytest.raises(InterruptedError):
+            admin.reassign({("flights", index): [0]}, progress=interrupt, timeout=60)
 
 
 def test_a_single_broker_cannot_grow(cluster: sl.Cluster) -> None:

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::{AclFilter, ResourceKind};
 use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
 
@@ -14,6 +15,8 @@ use super::{Admin, outcome};
 use crate::{ClientError, Result, offsets};
 
 const CORDONED: &str = "cordoned.log.dirs";
+/// A topic name that only an ACL for all topics covers.
+const ANY_TOPIC: &str = "0.any-other-topic";
 /// How often to check the brokers or the voters again.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// A voter counts as lost if the leader has had no contact with it for this long. It is also how long to wait for it.
@@ -119,7 +122,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if it runs, has replicas or has a vote; BROKER_ID_NOT_REGISTERED if it has no
-    /// registration. The errors of the requests.
+    /// registration; TOPIC_AUTHORIZATION_FAILED if this user may not describe all topics. The errors of the requests.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
         let refuse = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
         let topics = self.list_topics(true).await?;
@@ -134,10 +137,43 @@ impl Admin {
         if self.running_brokers().await?.contains(&id) {
             return refuse("it runs, so stop it first".to_owned());
         }
+        self.require_all_topics(&format!("unregister node {id}")).await?;
         match self.forget_node(id).await? {
             true => Ok(()),
             false => Err(ClientError::kafka(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("unregister node {id}"))),
         }
+    }
+
+    /// Fails unless this user may describe every topic. The metadata omits other topics without an error, so a broker with
+    /// their replicas would look empty.
+    pub(super) async fn require_all_topics(&self, context: &str) -> Result<()> {
+        let filter = AclFilter { kind: Some(ResourceKind::Topic), ..Default::default() };
+        let acls = match self.describe_acls(&filter).await {
+            Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => return Ok(()),
+            // Some authorizers do not list their ACLs.
+            Err(error) if error.code().is_some() || is_unsupported(&error) => Vec::new(),
+            acls => acls?,
+        };
+        // A broker checks the permission for a name before it looks for the topic.
+        let mut names: BTreeSet<String> = acls.into_iter().map(|acl| acl.name).filter(|name| name != "*").collect();
+        names.insert(ANY_TOPIC.to_owned());
+        let Some(name) = self.first_forbidden(names).await? else { return Ok(()) };
+        let which = if name == ANY_TOPIC { "all topics".to_owned() } else { format!("topic {name}") };
+        let sentence = format!(
+            "this user may not describe {which}, so the broker may have replicas that it cannot see: allow it DESCRIBE on \
+             all topics"
+        );
+        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
+    }
+
+    /// Returns the first of these topics that this user may not describe.
+    pub(super) async fn first_forbidden(&self, names: BTreeSet<String>) -> Result<Option<String>> {
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let each = self.describe_topics(&Vec::from_iter(names)).await?;
+        let is_forbidden = |error: &ClientError| error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        Ok(each.into_iter().find(|(_, result)| result.as_ref().is_err_and(is_forbidden)).map(|(name, _)| name))
     }
 
     /// Removes the registrations of a node without a check (UnregisterBroker, UnregisterController). Returns whether it had

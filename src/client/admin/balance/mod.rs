@@ -138,7 +138,8 @@ impl Admin {
     ///
     /// # Errors
     /// INVALID_REPLICATION_FACTOR if too few brokers remain, LEADER_NOT_AVAILABLE if a partition has no leader to copy
-    /// from, BROKER_ID_NOT_REGISTERED; nothing has changed then. The errors of the requests.
+    /// from, TOPIC_AUTHORIZATION_FAILED if a broker may have replicas that this user cannot see, BROKER_ID_NOT_REGISTERED;
+    /// nothing has changed then. The errors of the requests.
     pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<Report> {
         if leaving.is_empty() {
             return Err(ClientError::invalid("there is no broker to drain: name at least one"));

@@ -99,7 +99,10 @@ impl<'a> Mover<'a> {
                 is_moving
             });
             let running = self.admin.running_brokers().await?;
-            let needed: BTreeSet<NodeId> = started.iter().flat_map(|one| &one.after).copied().collect();
+            let mut needed: BTreeSet<NodeId> = started.iter().flat_map(|one| &one.after).copied().collect();
+            // A move also needs a source to copy from.
+            let without_source = started.iter().filter(|one| !one.before.iter().any(|id| running.contains(id)));
+            needed.extend(without_source.flat_map(|one| &one.before));
             self.progress.waiting_for = needed.difference(&running).copied().collect();
             self.options
                 .progress

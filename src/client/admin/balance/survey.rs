@@ -27,6 +27,8 @@ pub(super) struct Survey {
     leaderless: Vec<usize>,
     /// The topics that have logs, and that the metadata lacks.
     hidden: BTreeSet<String>,
+    /// The topics in the log dirs of each leaving broker that has returned them.
+    stored: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 impl Survey {
@@ -69,6 +71,7 @@ impl Survey {
         survey.hidden = sizes.into_keys().map(|name| name.topic).collect();
         survey.hidden.remove("__cluster_metadata");
         for id in leaving {
+            survey.require_visible(admin, *id).await?;
             if survey.brokers.iter().any(|broker| broker.id == *id) {
                 continue;
             }
@@ -82,6 +85,18 @@ impl Survey {
             survey.brokers.push(Broker { id: *id, rack: None, role: Role::Leaving });
         }
         Ok(survey)
+    }
+
+    /// Fails if a leaving broker has, or may have, replicas of topics that this user may not describe.
+    async fn require_visible(&self, admin: &Admin, id: NodeId) -> Result<()> {
+        let context = format!("drain broker {id}");
+        let Some(stored) = self.stored.get(&id) else { return admin.require_all_topics(&context).await };
+        let hidden = stored.intersection(&self.hidden).cloned().collect();
+        let Some(topic) = admin.first_forbidden(hidden).await? else { return Ok(()) };
+        let sentence = format!(
+            "it has replicas of topic {topic}, which this user may not describe: allow it DESCRIBE on all topics"
+        );
+        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
     }
 
     /// Reads the brokers, and returns the size of each partition's largest replica.
@@ -98,6 +113,10 @@ impl Survey {
                 Some(dirs) => {
                     let dirs = dirs?;
                     let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
+                    if leaving.contains(&id) {
+                        let replicas = dirs.iter().flat_map(|dir| &dir.replicas);
+                        self.stored.insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
+                    }
                     for replica in dirs.into_iter().flat_map(|dir| dir.replicas) {
                         let size = sizes.entry(replica.partition).or_default();
                         *size = u64::try_from(replica.size).unwrap_or(0).max(*size);
