@@ -15,6 +15,9 @@ use tokio::sync::mpsc;
 use super::{Connection, Outgoing};
 use crate::{ClientError, Connector, Result};
 
+/// A broker refuses another login on a connection before this time.
+const SOONEST: Duration = Duration::from_secs(1);
+
 /// A login that is due later.
 #[derive(Debug)]
 pub(super) struct Renewal {
@@ -29,6 +32,10 @@ pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Renewal>, connector: 
         let Some(connection) = connection.upgrade() else { break };
         let _held = connection.hold();
         if let Err(error) = connection.log_in().await {
+            // The listener has authentication, so the credentials are not at fault, and a new connection can log in.
+            if error.code() == Some(ErrorCode::ILLEGAL_SASL_STATE) {
+                return ClientError::disconnected(connection.address(), "the broker refused to renew its session");
+            }
             return error;
         }
     }
@@ -74,7 +81,7 @@ impl Connection {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login).await?;
         if !lifetime.is_zero() {
-            let after = lifetime.mul_f64(rand::random_range(0.85..0.95));
+            let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(SOONEST);
             // The receiver exists as long as the connection is open.
             let _ = self.renewals.send(Renewal { connection: Arc::downgrade(self), after });
         }
@@ -115,7 +122,11 @@ impl Connection {
             let response = self.ask_login(&request, version).await?;
             if response.error_code != ErrorCode::NONE {
                 let message = exchange.explain(response.error_message.as_deref());
-                return Err(ClientError::with_message(response.error_code, context, message.as_deref()));
+                let error = ClientError::with_message(response.error_code, context, message.as_deref());
+                return Err(match exchange.note_refusal() {
+                    true => ClientError::disconnected(self.address(), error.to_string()),
+                    false => error,
+                });
             }
             let next = exchange.next(&response.auth_bytes);
             match next.map_err(|error| refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {

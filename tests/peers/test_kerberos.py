@@ -105,6 +105,49 @@ def test_a_keytab_replaces_tickets_that_expire(secure_strandline: SecureBroker, 
     assert "run kinit again" in refused
 
 
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ("useKeyTab=true", "useKeyTab=true and no keyTab"),
+        ('useKeyTab=true keytab="alice.keytab"', "the option keytab: it must be spelled keyTab"),
+        ("useTicketCache=false", "useTicketCache=false and uses no keytab"),
+    ],
+)
+def test_the_ticket_cache_does_not_replace_a_keytab(options: str, problem: str) -> None:
+    with pytest.raises(sl.KafkaError, match=problem):
+        sl.connect(f"localhost:{free_port()}", **SASL, sasl_jaas_config=f"Krb5LoginModule required {options};")
+
+
+def test_a_ticket_for_a_rotated_key_is_replaced(realm: Realm, tmp_path: Path) -> None:
+    keytab, port = tmp_path / "rotated.keytab", free_port()
+    realm.run("kadmin.local", stdin=f"addprinc -randkey rotated/localhost\nktadd -k {keytab} rotated/localhost\n")
+    config = {
+        "listeners": f"PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://localhost:{port}",
+        "listener.name.sasl_plaintext.gssapi.sasl.jaas.config": f'Krb5LoginModule required keyTab="{keytab}";',
+    }
+    login = {"sasl_kerberos_keytab": realm.keytab("alice"), "sasl_kerberos_service_name": "rotated"}
+    with sl.Cluster(config=config) as cluster, sl.connect(f"localhost:{port}", **SASL, **login) as client:
+        client.create_topic("flights")
+        cluster.brokers[0].stop()
+        keytab.unlink()
+        realm.run("kadmin.local", stdin=f"ktadd -k {keytab} rotated/localhost\n")
+        cluster.brokers[0].start()
+        assert "flights" in client.admin().list_topics()
+
+
+def test_keys_are_not_blamed_for_other_causes(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, keytab = secure_strandline.at("KERBEROS"), tmp_path / "locked.keytab"
+    realm.run("kadmin.local", stdin=f"addprinc -randkey -allow_tix locked\nktadd -k {keytab} locked\n")
+    assert "is locked or has expired" in refusal(at, sasl_kerberos_keytab=keytab)
+    assert "keytab" not in refusal(at, sasl_jaas_config=realm.jaas("stranger"))
+    monkeypatch.chdir(realm.folder)
+    with sl.connect(at, **SASL, sasl_kerberos_keytab="alice.keytab") as client:
+        monkeypatch.chdir(tmp_path)
+        assert client.admin().create_delegation_token().owner == "User:alice"
+
+
 def test_a_wrong_host_name_is_named(broker: SecureBroker, realm: Realm) -> None:
     keytab, by_address = realm.keytab("alice"), broker.at("KERBEROS").replace("localhost", "127.0.0.1")
     refused = refusal(by_address, sasl_kerberos_keytab=keytab)

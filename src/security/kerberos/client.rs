@@ -1,17 +1,20 @@
 //! The client's side of Kerberos: tickets from a keytab or a ticket cache, and its messages.
 //!
 //! Each login looks for tickets again, so a `kinit` takes effect at once. With a keytab the library gets tickets itself,
-//! and replaces them after half of their lifetime. They are kept in memory, apart from those of other clients.
+//! and replaces them after half of their lifetime. They are kept in memory, apart from those of other clients. If a
+//! broker refuses one, as after a rotation of its key, the next login gets new tickets.
 
+use std::collections::HashMap;
 use std::ffi::{CStr, CString};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use strandline_config::security::{self as key, SecurityKeys};
 
 use super::library::{Context, Credential, Library, Name, Usage};
 use super::problem::{Problem, Reason};
-use super::{NO_LAYER, for_library, has_no_layer, keytab, keytab_of, option};
+use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
 use crate::SetupError;
 use crate::jaas::LoginModule;
 use crate::sasl::SaslError;
@@ -28,8 +31,15 @@ pub struct Initiator {
     host: Option<String>,
     principal: Option<String>,
     tickets: Tickets,
-    /// Locked while tickets are fetched, so that many new connections cause one request to the KDC.
-    turn: Mutex<()>,
+    /// By host. Locked while tickets are fetched, so that many new connections cause one request to the KDC.
+    outcomes: Mutex<HashMap<String, Arc<Outcome>>>,
+}
+
+/// How brokers have responded to the current ticket for a host.
+#[derive(Debug, Default)]
+struct Outcome {
+    was_accepted: AtomicBool,
+    was_refused: AtomicBool,
 }
 
 /// The source of a client's tickets.
@@ -51,6 +61,7 @@ impl Initiator {
                 Tickets::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {
+                check_cache_is_meant(module)?;
                 let cache = option(module, "ticketCache");
                 Tickets::Cache(cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?)
             }
@@ -65,7 +76,7 @@ impl Initiator {
         }
         let principal = keys.client_only(key::SASL_KERBEROS_PRINCIPAL).or_else(|| option(module, "principal"));
         let host = keys.client_only(key::SASL_KERBEROS_DOMAIN_NAME);
-        Ok(Initiator { service, host, principal, tickets, turn: Mutex::default() })
+        Ok(Initiator { service, host, principal, tickets, outcomes: Mutex::default() })
     }
 
     /// Returns the client's principal, if it is configured.
@@ -78,12 +89,18 @@ impl Initiator {
         let (initiator, host) = (self.clone(), self.host.as_deref().unwrap_or(host).to_owned());
         // The library waits for DNS and the KDC.
         let beginning = tokio::task::spawn_blocking(move || {
-            let _turn = initiator.turn.lock();
-            let begun = match (initiator.first(&host), &initiator.tickets) {
+            let mut outcomes = initiator.outcomes.lock();
+            let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
+            if let (true, Tickets::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
+                Library::destroy_cache(cache);
+                outcomes.clear();
+            }
+            let outcome = outcomes.entry(host.clone()).or_default();
+            let begun = match (initiator.first(&host, outcome), &initiator.tickets) {
                 // The library tries to replace tickets only every half minute.
                 (Err(Problem { reason: Reason::Expired, .. }), Tickets::Keytab { cache, .. }) => {
                     Library::destroy_cache(cache);
-                    initiator.first(&host)
+                    initiator.first(&host, outcome)
                 }
                 (begun, _) => begun,
             };
@@ -95,7 +112,7 @@ impl Initiator {
         beginning.await.unwrap_or_else(|error| Err(TokenError { sentence: error.to_string(), retriable: true }))
     }
 
-    fn first(&self, host: &str) -> Result<(Client, Vec<u8>), Problem> {
+    fn first(&self, host: &str, outcome: &Arc<Outcome>) -> Result<(Client, Vec<u8>), Problem> {
         let library = Library::get()?;
         let store: Vec<(&CStr, &CStr)> = match &self.tickets {
             Tickets::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
@@ -106,7 +123,8 @@ impl Initiator {
         let (mut context, service) = (Context::new(library), library.service(&self.service, host)?);
         let (token, is_proved) = context.initiate(&own, &service, &[])?;
         let stage = if is_proved { Stage::Offer } else { Stage::Proof };
-        Ok((Client { context, own, service, target: format!("{}/{host}", self.service), stage }, token))
+        let (target, has_keytab) = (format!("{}/{host}", self.service), matches!(self.tickets, Tickets::Keytab { .. }));
+        Ok((Client { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
     }
 
     /// Returns a sentence that names a problem, and what to change.
@@ -131,6 +149,10 @@ impl Initiator {
             (Reason::UnknownClient, _) => {
                 (format!("the KDC does not know {principal}"), "check sasl.kerberos.principal and the keytab")
             }
+            (Reason::Locked, _) => (
+                format!("the account of {principal} is locked or has expired"),
+                "the administrator of the realm must enable it",
+            ),
             (Reason::UnknownService, _) => (
                 format!("the KDC does not know the service {}/{host}", self.service),
                 "connect by the host name that is in the broker's principal, not by an alias or an IP address, and check \
@@ -144,6 +166,26 @@ impl Initiator {
             (Reason::WrongKey | Reason::Other, _) => return text.clone(),
         };
         format!("{what} ({text}): {advice}")
+    }
+}
+
+/// Refuses options that request a keytab or exclude the ticket cache, because the cache may have another user's ticket.
+fn check_cache_is_meant(module: Option<&LoginModule>) -> Result<(), SetupError> {
+    let refuse = |problem: &str| Err(SetupError(format!("sasl.jaas.config has {problem}")));
+    for (name, _) in module.into_iter().flat_map(|module| module.options("")) {
+        let letters = name.replace(['_', '-', '.'], "");
+        let known = ["keyTab", "useKeyTab", "ticketCache", "useTicketCache", "principal"];
+        if let Some(right) = known.iter().find(|right| **right != name && right.eq_ignore_ascii_case(&letters)) {
+            return refuse(&format!("the option {name}: it must be spelled {right}"));
+        }
+    }
+    let flag = |name: &str| option(module, name).map(|value| !value.eq_ignore_ascii_case("false"));
+    match (flag("useKeyTab"), flag("useTicketCache")) {
+        (Some(true), None | Some(false)) => refuse(
+            "useKeyTab=true and no keyTab: add keyTab=\"FILE\", or useTicketCache=true for the ticket from kinit",
+        ),
+        (_, Some(false)) => refuse("useTicketCache=false and uses no keytab: set useKeyTab=true keyTab=\"FILE\""),
+        _ => Ok(()),
     }
 }
 
@@ -172,6 +214,8 @@ pub struct Client {
     /// `SERVICE/HOST`
     target: String,
     stage: Stage,
+    has_keytab: bool,
+    outcome: Arc<Outcome>,
 }
 
 impl Client {
@@ -195,17 +239,32 @@ impl Client {
                     return Err(Problem::other("it requires a security layer, which Kafka's protocol lacks"));
                 }
                 self.stage = Stage::End;
+                self.outcome.was_accepted.store(true, Ordering::Relaxed);
                 self.context.wrap(&[NO_LAYER, 0, 0, 0]).map(Some)
             }
             Stage::End => Ok(None),
         }
     }
 
-    /// Returns the usual reasons for which a broker refuses a ticket. Apache Kafka sends none.
-    pub(crate) fn advice(&self) -> String {
+    /// Records that the broker has refused the login. Returns whether the next login may succeed: the ticket was valid
+    /// before, and will be replaced.
+    pub(crate) fn note_refusal(&self) -> bool {
+        if !self.has_keytab || !matches!(self.stage, Stage::Proof) {
+            return false;
+        }
+        self.outcome.was_refused.store(true, Ordering::Relaxed);
+        self.outcome.was_accepted.load(Ordering::Relaxed)
+    }
+
+    /// Returns the broker's reason for a refusal, with the usual causes if it concerns the ticket. Apache Kafka sends none.
+    pub(crate) fn explain(&self, reason: &str) -> String {
+        if reason.contains(NO_RULE) || !matches!(self.stage, Stage::Proof) {
+            return reason.to_owned();
+        }
+        let kinit = if self.has_keytab { "" } else { "; if that key has changed, run kinit again" };
         format!(
-            "the broker's log has the details; its keytab needs the current key of {}, and its clock must agree with \
-             this machine's",
+            "{reason}: the broker's log has the details; its keytab needs the current key of {}, and its clock must \
+             agree with this machine's{kinit}",
             self.target
         )
     }

@@ -35,6 +35,9 @@ use crate::{SetupError, files};
 /// The bit for "no security layer" in the first byte of the offer and of the choice.
 const NO_LAYER: u8 = 1;
 
+/// How our broker's refusal of a principal without a user begins.
+const NO_RULE: &str = "no rule of sasl.kerberos.principal.to.local.rules";
+
 /// Returns whether an offer or a choice allows a connection without a security layer.
 fn has_no_layer(message: &[u8]) -> bool {
     matches!(message, [layers, _, _, _, ..] if layers & NO_LAYER != 0)
@@ -57,7 +60,9 @@ fn keytab(key: &str, path: &str) -> Result<CString, SetupError> {
     if files::read(key, path)?.first() != Some(&5) {
         return Err(SetupError(format!("{key} is {path}: the file is not a keytab, as kadmin and ktutil write them")));
     }
-    for_library(key, format!("FILE:{path}"))
+    // The library opens the file at each login, and the working directory may change until then.
+    let path = std::path::absolute(path).map_err(|error| SetupError(format!("{key} is {path}: {error}")))?;
+    for_library(key, format!("FILE:{}", path.display()))
 }
 
 fn for_library(key: &str, text: String) -> Result<CString, SetupError> {

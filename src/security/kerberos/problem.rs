@@ -17,6 +17,8 @@ pub(super) enum Reason {
     Skew,
     /// The KDC does not know the client's principal.
     UnknownClient,
+    /// The client's account is locked, or it or its password has expired.
+    Locked,
     /// The KDC does not know the service.
     UnknownService,
     /// A keytab lacks the key that is needed, or has an outdated one.
@@ -42,6 +44,8 @@ impl Problem {
     pub(super) fn of(major: u32, minor: i32, text: String) -> Problem {
         let reason = match (minor.wrapping_sub(FIRST), major) {
             (6, _) => Reason::UnknownClient,
+            // NAME_EXP, CLIENT_REVOKED, KEY_EXP
+            (1 | 18 | 23, _) => Reason::Locked,
             (7, _) => Reason::UnknownService,
             // PREAUTH_FAILED, BAD_INTEGRITY, NOT_US, BADKEYVER, NOKEY, KT_NOTFOUND
             (24 | 31 | 35 | 44 | 45 | 181, _) => Reason::WrongKey,

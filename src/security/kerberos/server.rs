@@ -9,7 +9,7 @@ use strandline_config::security::{self as key, SecurityKeys};
 use super::library::{Context, Credential, Library, Usage};
 use super::problem::{Problem, Reason};
 use super::rules::{Principal, Rules};
-use super::{NO_LAYER, has_no_layer, keytab, keytab_of, option};
+use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
 use crate::sasl::server::Answer;
 use crate::{SetupError, jaas};
 
@@ -56,7 +56,7 @@ impl Acceptor {
         let realm = Library::get().ok().and_then(Library::default_realm);
         let user = Principal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
         user.ok_or_else(|| {
-            let cause = format!("no rule of sasl.kerberos.principal.to.local.rules has a user for {principal}");
+            let cause = format!("{NO_RULE} has a user for {principal}");
             Answer::Refused { sentence: format!("Authentication failed: {cause}"), cause }
         })
     }

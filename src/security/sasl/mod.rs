@@ -98,10 +98,15 @@ impl Exchange {
         }
     }
 
+    /// Records that the server has refused the login. Returns whether the next login has new credentials that may succeed.
+    pub fn note_refusal(&self) -> bool {
+        matches!(self, Exchange::Kerberos(client) if client.note_refusal())
+    }
+
     /// Returns the server's reason for a refusal, with what to check if the mechanism has usual causes.
     pub fn explain(&self, reason: Option<&str>) -> Option<String> {
         match (self, reason) {
-            (Exchange::Kerberos(client), Some(reason)) => Some(format!("{reason}: {}", client.advice())),
+            (Exchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),
             _ => reason.map(str::to_owned),
         }
     }
