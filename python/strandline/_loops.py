@@ -7,6 +7,7 @@ be accepted before it is done. The iterators of queues call these checks.
 from __future__ import annotations
 
 import gc
+import opcode
 import sys
 import threading
 from contextlib import suppress
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 # `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
-_GENERATORS = 0x20 | 0x200
+_ASYNC_GENERATOR = 0x200
+_GENERATORS = 0x20 | _ASYNC_GENERATOR
 # `inspect.CO_VARARGS`.
 _VARARGS = 0x04
 # The modules whose `map` and its siblings take many items before the first is done.
@@ -30,15 +32,24 @@ _WORKERS = frozenset({"worker", "mapstar", "starmapstar", "_process_worker"})
 _ADVICE = "use queue.run(work, workers=...), or take jobs with queue.next() and accept each when it is done"
 
 
-def check_caller() -> None:
-    """Raise a `TypeError` if a pool iterates over the queue, directly or through generators."""
+def check_caller() -> bool:
+    """Raise a `TypeError` if a pool iterates over the queue, directly or through generators.
+
+    Returns whether a loop does so through a generator, which hides the exceptions of the loop's body from the queue.
+    """
     frame: FrameType | None = sys._getframe().f_back
+    is_wrapped = False
     while frame is not None:
-        module = frame.f_globals.get("__name__")
-        if module in _POOLS and frame.f_code.co_name not in _WORKERS:
+        module, code = frame.f_globals.get("__name__"), frame.f_code
+        if module in _POOLS and code.co_name not in _WORKERS:
             sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
             raise TypeError(sentence)
-        frame = frame.f_back if frame.f_code.co_flags & _GENERATORS else None
+        if not code.co_flags & _GENERATORS:
+            return is_wrapped and opcode.opname[code.co_code[frame.f_lasti]] == "FOR_ITER"
+        if code.co_flags & _ASYNC_GENERATOR:
+            return True
+        frame, is_wrapped = frame.f_back, True
+    return False
 
 
 def check_job(job: object) -> None:

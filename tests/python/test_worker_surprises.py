@@ -116,3 +116,13 @@ def test_a_letter_of_the_broker_goes_back_with_its_headers(cluster: sl.Cluster, 
     assert cluster.group(topic.name).redrive(letters.name).sent == 1
     first, again = topic.to_pyarrow(columns=["key", "value", "headers"]).to_pylist()
     assert again == first
+
+
+def test_a_failed_job_is_not_accepted_through_a_generator_expression(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    def work() -> None:
+        for job in (job for job in queue if job.value):
+            raise LookupError(job.offset)
+
+    with queue_of(cluster, topic, 1) as queue, pytest.raises(LookupError):
+        work()
+    assert cluster.group(topic.name).jobs()[topic.name, 0].lag == 1

@@ -466,6 +466,8 @@ struct Current(Arc<Mutex<Turn>>);
 struct Turn {
     job: Option<Py<Job>>,
     has_begun: bool,
+    /// Whether the loop gets its jobs through a generator, so that `break` and an exception look the same.
+    is_wrapped: bool,
     /// Whether a job that the body has kept was checked. That takes long, so it happens once.
     is_checked: bool,
 }
@@ -491,7 +493,8 @@ impl Current {
         let checks = is_kept && !std::mem::replace(&mut turn.is_checked, true);
         drop(turn);
         if !has_begun {
-            py.import("strandline._loops")?.call_method0("check_caller")?;
+            let is_wrapped = py.import("strandline._loops")?.call_method0("check_caller")?.is_truthy()?;
+            self.0.lock().is_wrapped = is_wrapped;
         }
         let Some(job) = job else { return Ok(()) };
         let checked = match checks {
@@ -513,7 +516,11 @@ impl Current {
         let job = self.0.lock().job.take();
         if let Some(job) = job.filter(|job| !job.get().0.is_decided()) {
             // The traceback may keep the job for long.
-            let _ = job.get().0.decide(Python::try_attach(after_loop).unwrap_or(Decision::Release));
+            let is_wrapped = self.0.lock().is_wrapped;
+            let _ = job.get().0.decide(match Python::try_attach(after_loop).unwrap_or(Decision::Release) {
+                Decision::Accept if is_wrapped => Decision::HandBack,
+                decision => decision,
+            });
         }
     }
 }
