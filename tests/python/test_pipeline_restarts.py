@@ -95,3 +95,18 @@ def test_a_sum_of_integers_is_written_as_protobuf(cluster: sl.Cluster) -> None:
     inputs = {"events": sl.rows("in", time="ts", schema=TIMES)}
     pipeline(cluster, "SELECT sum(ts) AS total FROM events", inputs=inputs, value_format="protobuf").run(until="latest")
     assert cluster.topic("out").to_pyarrow(value="schema")["total"].to_pylist() == [3]
+
+
+def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
+    put(cluster, {"Offset": 99, "ts": 0, "at": 5_000, "id": 1, "ID": 2})
+
+    def preview(query: str, columns: Any) -> Any:
+        inputs = {"events": sl.rows("in", time="ts", columns=columns)}
+        return pipeline(cluster, query, inputs=inputs).preview(frame="pyarrow").to_pylist()
+
+    columns = {"offset": "offset", "Offset": "Offset", "ts": "at"}
+    assert preview('SELECT "Offset" AS n, epoch(window_start) AS s FROM events', columns) == [{"n": 99, "s": 5}]
+    with pytest.raises(sl.PipelineError, match="id and ID, which are one name"):
+        preview("FROM events", None)
+    with pytest.raises(sl.PipelineError, match="is UHUGEINT"):
+        preview("SELECT md5_number('a') FROM events", columns)

@@ -192,11 +192,16 @@ class Reader:
             own[TOMBSTONE] = table[TOMBSTONE]
             table, own[KEY] = self._keyed(table.drop_columns(TOMBSTONE), self.input.key)
         elif self.spec.window is not None:
-            has_no_fields = self._has_fields and self.fields is None and self.input.time not in table.column_names
-            timed = table.append_column(self.input.time, pa.nulls(table.num_rows)) if has_no_fields else table
-            table = with_time(timed, self.input.time, self.name)
+            time = (
+                self.columns.get(self.input.time, self.input.time)
+                if isinstance(self.columns, dict)
+                else self.input.time
+            )
+            has_no_fields = self._has_fields and self.fields is None and time not in table.column_names
+            timed = table.append_column(time, pa.nulls(table.num_rows)) if has_no_fields else table
+            table = with_time(timed, time, self.name)
             own[TIME] = table[TIME]
-            table = table.drop_columns([TIME, self.input.time] if has_no_fields else TIME)
+            table = table.drop_columns([TIME, time] if has_no_fields else TIME)
         if self.columns is not None:
             renamed = self.columns if isinstance(self.columns, dict) else {name: name for name in self.columns}
             table = table.select(list(renamed.values())).rename_columns(list(renamed))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, get_type_hints
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
 
+_OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
 _NULLABLE = {
     pa.type_for_alias(name.lower()): name for bits in (8, 16, 32, 64) for name in (f"Int{bits}", f"UInt{bits}")
@@ -60,6 +62,17 @@ def to_table(frame: Any, what: str) -> pa.Table:
         sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
         raise TypeError(sentence)
     return pa.table(frame)
+
+
+def _for_sql(name: str, table: pa.Table) -> pa.Table:
+    """Return an input whose names differ in more than case, which DuckDB ignores. A field hides a record's column."""
+    names = Counter(column.lower() for column in table.column_names)
+    kept = [it for it in table.column_names if names[it.lower()] == 1 or it not in _OF_RECORDS]
+    first = {it.lower(): it for it in reversed(kept)}
+    if same := [it for it in kept if first[it.lower()] != it]:
+        sentence = f"input {name!r} has the columns {first[same[0].lower()]} and {same[0]}, which are one name in SQL"
+        raise PipelineError(f"{sentence}: rename one with columns=")
+    return table.select(kept)
 
 
 def _kinds(function: Callable[..., Any]) -> dict[str, str]:
@@ -150,8 +163,11 @@ class Query:
             self._connection = needs("duckdb", "a pipeline in SQL").connect()
             self._connection.execute("SET TimeZone = 'UTC'")
         for name, table in inputs.items():
-            self._connection.register(name, table)
+            self._connection.register(name, _for_sql(name, table))
         result = self._connection.sql(self.spec.query)
+        for column, kind in zip(result.columns, map(str, result.types), strict=True):
+            if kind.rstrip("[]") in ("UHUGEINT", "BIGNUM"):
+                raise PipelineError(f"column {column!r} is {kind}, which DuckDB exports wrongly: cast it to VARCHAR")
         table = pa.table(result)
         if self.spec.value_format != "protobuf":
             return table
