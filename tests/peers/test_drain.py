@@ -57,13 +57,19 @@ def accepts(admin: sl.Admin, topic: str) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("node", "code"), [(1, 42), (99, 136)], ids=["a voter", "unknown"])
-def test_unregister_controller_is_refused_as_by_kafka(
-    three: KafkaCluster, strandline: Broker, node: int, code: int
-) -> None:
-    request = wire.request(94, 0, wire.i32(node) + b"\0", flexible=True)
-    for address in (three.bootstrap.split(",")[0], strandline.bootstrap):
-        reply = wire.ask(address, request, seconds=60)
-        assert isinstance(reply, bytes)
-        # The correlation id, the tagged fields and the throttle time come first.
-        assert struct.unpack_from(">h", reply, 9) == (code,), (address, reply)
+def unregister_controller(address: str, node: int) -> int:
+    """Return the error code of UnregisterController."""
+    reply = wire.ask(address, wire.request(94, 0, wire.i32(node) + b"\0", flexible=True), seconds=60)
+    assert isinstance(reply, bytes)
+    # The correlation id, the tagged fields and the throttle time come first.
+    return int(struct.unpack_from(">h", reply, 9)[0])
+
+
+def test_an_unknown_controller_is_refused_as_by_kafka(three: KafkaCluster, strandline: Broker) -> None:
+    addresses = (three.bootstrap.split(",")[0], strandline.bootstrap)
+    assert [unregister_controller(address, 99) for address in addresses] == [136, 136]
+
+
+def test_a_voter_cannot_be_unregistered(strandline: Broker) -> None:
+    """Apache Kafka sometimes accepts one of three static voters, so it is not compared."""
+    assert unregister_controller(strandline.bootstrap, 1) == 42

@@ -15,7 +15,9 @@ import strandline
 def documented() -> Iterator[tuple[str, str]]:
     """Return every docstring of the package with an example, and its name."""
     infos = pkgutil.walk_packages(strandline.__path__, "strandline.")
-    modules = [strandline, *(import_module(info.name) for info in infos if not info.name.endswith("__main__"))]
+    # The sources for Ray and Spark import their engines.
+    names = [info.name for info in infos if not info.name.endswith(("__main__", "ray_source", "spark_source"))]
+    modules = [strandline, *map(import_module, names)]
     seen: set[int] = set()
 
     def walk(owner: object, name: str) -> Iterator[tuple[str, str]]:

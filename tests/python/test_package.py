@@ -18,9 +18,9 @@ PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 
 
 def modules() -> list[ModuleType]:
-    """Return every module of the package, including the extension module."""
+    """Return every module of the package, including the extension module, except those that import Ray or Spark."""
     names = [info.name for info in pkgutil.walk_packages(strandline.__path__, "strandline.")]
-    return [strandline, *map(import_module, names)]
+    return [strandline, *(import_module(name) for name in names if not name.endswith(("ray_source", "spark_source")))]
 
 
 def public(owner: object, prefix: str) -> Iterator[tuple[str, object]]:
@@ -68,10 +68,11 @@ def test_a_missing_docstring_is_found() -> None:
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
-    # Libraries that are imported only for type checking, and have no types of their own; and aliases of a
-    # `Literal`, which stubtest takes for a union.
+    # Libraries that are imported only for type checking, and have no types of their own; aliases of a
+    # `Literal`, which stubtest takes for a union; and the modules that import Ray or Spark.
     allowed = tmp_path / "allowed"
-    allowed.write_text(r"strandline\.\w+\.(pandas|pyarrow|pc)|strandline\._explore\.\w+\.(Expectation|Kind|Verdict)")
+    names = r"\w+\.(dask|pandas|pyarrow|pc)|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
+    allowed.write_text(rf"strandline\.({names})")
     checked = subprocess.run(
         [sys.executable, "-m", "mypy.stubtest", "strandline", "--mypy-config-file", PYPROJECT, "--allowlist", allowed],
         capture_output=True,
