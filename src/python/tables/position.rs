@@ -189,11 +189,11 @@ pub(crate) struct Resumed {
 /// the next start.
 pub(crate) fn resumed(source: &SharedSource, options: ScanOptions, read_to_end: bool) -> Result<Resumed, ScanError> {
     let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
-    let as_asked = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
-    let Position::Offsets(starts) = &options.start else { return Ok(as_asked(scan)) };
+    let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
+    let Position::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
     if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
-        return Ok(as_asked(scan));
+        return Ok(unchanged(scan));
     }
     if !matches!(options.end, Position::Time(_) | Position::Latest) {
         let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
