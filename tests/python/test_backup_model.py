@@ -109,7 +109,7 @@ class World:
             for life in self.lives:
                 life.cluster.clock.advance((self.now - life.cluster.clock.timestamp) / 1000)
 
-    def add(self, cluster: sl.Cluster, topics: dict[str, Topic]) -> Life:
+    def add(self, cluster: sl.Cluster, topics: dict[str, Topic], has_lost_table: bool = False) -> Life:
         """Add a new cluster, check it, and write on."""
         life = Life(cluster, copy.deepcopy(topics))
         self.lives.append(life)
@@ -119,6 +119,11 @@ class World:
         for topic in life.topics.values():
             topic.finished = [(0, count) for _, count in topic.finished[-1:]]
         self.tick()
+        if has_lost_table:
+            # Of the rows whose records are deleted, it has those that the tables of earlier lives still have.
+            orders, found = life.topics["orders"], rows_of(table(cluster, "orders"))
+            assert set(orders.records) <= set(found) <= set(orders.rows)
+            orders.rows = sorted(set(found))
         self.check(life)
         self.produce(life)
         return life
@@ -250,11 +255,10 @@ class World:
             self.tick()
         backup, data = self.chance.choice(self.backups), self.path()
         topics = copy.deepcopy(backup.topics)
-        if backup.origin.is_temporary and backup.origin.is_closed:
-            # Its table was deleted with it.
-            topics["orders"].rows = list(topics["orders"].records)
+        # The table of a temporary cluster is deleted with it.
+        has_lost_table = backup.origin.is_temporary and backup.origin.is_closed
         if not backup.moments or self.chance.random() < 0.5:
-            self.add(sl.Cluster(data, from_snapshot=backup.path, **settings(self.store)), topics)
+            self.add(sl.Cluster(data, from_snapshot=backup.path, **settings(self.store)), topics, has_lost_table)
             return
         moment = self.chance.choice(backup.moments)
         notes = run("restore", backup.path, data, "--as-of", iso(moment)).stderr
@@ -277,7 +281,7 @@ class World:
             left = rows_of(cluster.topic("accounts").scan().to_pyarrow())
             assert set(left) <= set(topics["accounts"].records)
             topics["accounts"].records = left
-        self.add(cluster, topics)
+        self.add(cluster, topics, has_lost_table)
 
     def restore_from_store(self, life: Life) -> None:
         """Restore `orders` from the store: beside its cluster, or in its place after the loss of all disks."""
