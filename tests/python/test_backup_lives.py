@@ -295,3 +295,13 @@ def test_a_restored_tiered_topic_forks_without_a_store(origin: sl.Cluster, tmp_p
     run("restore", tmp_path / "backup", tmp_path / "restored")
     with sl.Cluster(tmp_path / "restored") as restored, restored.fork() as fork:
         assert records(fork) == sent
+
+
+def test_a_store_is_read_whose_first_segment_starts_inside_a_batch(origin: sl.Cluster, store: Path) -> None:
+    origin.create_topic("t", config=TIERED)
+    with origin.producer(linger_ms=60_000) as producer:
+        for value in "abcd":
+            producer.send("t", value, key="k", timestamp=origin.clock.timestamp)
+    origin.admin().delete_records({("t", 0): 3})
+    tier(origin)
+    assert sl.open_log(store).topic("t").scan().to_pyarrow()["value"].to_pylist() == [b"d"]

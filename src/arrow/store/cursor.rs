@@ -147,7 +147,9 @@ impl StoreCursor {
                 batch => batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| damaged(&error))?,
             };
             // The CRC leaves the base offset out.
-            if !(next..object_end).contains(&batch.base_offset()) {
+            // A segment starts inside its first batch if the records before were deleted.
+            let has_start = next == segment.start && (batch.base_offset()..batch.next_offset()).contains(&next);
+            if !has_start && !(next..object_end).contains(&batch.base_offset()) {
                 let found = batch.base_offset();
                 return Err(damaged(&format_args!(
                     "a batch has offset {found}: it must be from {next} to {}",
