@@ -136,12 +136,19 @@ impl Download<'_> {
             Some(same) => share_or_copy(self.fs, &same, &path, None).map(drop).map_err(CopyError::file(&path))?,
             None => self.batches(segment, &path).await?,
         }
+        // A segment starts inside its first batch if the records before were deleted. A file is named by that batch.
+        let written = super::verify::mapped(self.fs, &path).ok();
+        let first = written.and_then(|bytes| Some(strandline_record::batches(&bytes).next()?.ok()?.base_offset()));
+        let base = first.map_or(segment.start, |first| first.min(segment.start));
+        if base < segment.start {
+            self.fs.rename(&path, &segment_path(&self.dir, base, "log")).map_err(CopyError::file(&path))?;
+        }
         let ended = tail.aborted.iter().filter(|txn| (segment.start..segment.end).contains(&txn.last_offset));
         let bytes: Vec<u8> = ended.flat_map(AbortedTxn::encode).collect();
         if bytes.is_empty() {
             return Ok(());
         }
-        let path = segment_path(&self.dir, segment.start, "txnindex");
+        let path = segment_path(&self.dir, base, "txnindex");
         let written =
             self.fs.open(&path, OpenMode::Fresh).and_then(|file| file.write_at(0, &mut [IoSlice::new(&bytes)]));
         written.map_err(CopyError::file(&path))

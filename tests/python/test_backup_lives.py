@@ -297,7 +297,7 @@ def test_a_restored_tiered_topic_forks_without_a_store(origin: sl.Cluster, tmp_p
         assert records(fork) == sent
 
 
-def test_a_store_is_read_whose_first_segment_starts_inside_a_batch(origin: sl.Cluster, store: Path) -> None:
+def test_a_remote_segment_may_start_inside_a_batch(origin: sl.Cluster, store: Path, tmp_path: Path) -> None:
     origin.create_topic("t", config=TIERED)
     with origin.producer(linger_ms=60_000) as producer:
         for value in "abcd":
@@ -305,3 +305,8 @@ def test_a_store_is_read_whose_first_segment_starts_inside_a_batch(origin: sl.Cl
     origin.admin().delete_records({("t", 0): 3})
     tier(origin)
     assert sl.open_log(store).topic("t").scan().to_pyarrow()["value"].to_pylist() == [b"d"]
+    origin.snapshot(tmp_path / "backup")
+    run("verify", tmp_path / "backup")
+    with sl.Cluster(tmp_path / "restored", from_snapshot=tmp_path / "backup", **settings(store)) as restored:
+        sent = send(restored, "e")
+        assert records(restored) == [(3, "d"), *sent]
