@@ -74,7 +74,7 @@ not_yet! {
     /// Keys of every client that are not supported yet, except those for security.
     Client REST;
 
-    /// Providers that replace variables in config values. Only `strandline serve` has them, and takes any list.
+    /// Providers that replace variables in config values. Only `strandline serve` has them: env, file, directory.
     "config.providers" List ("");
     /// Java classes that report metrics.
     "metric.reporters" List ("org.apache.kafka.common.metrics.JmxReporter") => OBSERVERS;
