@@ -61,6 +61,8 @@ test: $(TOOLS) $(DEMO) peers engines chromium ## run the tests that are not mark
 
 # The tests of whole behaviours mostly wait, so those of the crates run meanwhile.
 test-rust: export RUST_TEST_THREADS ?= 3
+# The same cases in each run, so that a failure can be repeated. `make soak` takes other ones each time.
+test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: ## run the tests of the Rust code
 	cargo test $(LOCKED) $(ALL) --no-run
 	cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast & whole=$$!; \
@@ -87,7 +89,7 @@ soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete doc macos
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
 	$(PYTEST) -m 'soak or long' --timeout 3000; \
-	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust; \
+	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s); \
 	wait $$churn
 
 $(RELEASED)/.complete:

@@ -197,6 +197,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_consumer_without_records_logs_the_reason_once() {
+        // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
+        let _second = tracing::Dispatch::new(Notices(drop));
         let _logs = tracing::subscriber::set_default(Notices(|sentence| LOGGED.lock().push(sentence)));
         let (mut late, clock) = consumer(&[]);
         for _ in 0..2 {

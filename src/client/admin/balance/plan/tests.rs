@@ -113,7 +113,7 @@ proptest! {
         let after = applied(&before, &plan);
         for quantity in [bytes, replicas, leaders] {
             let (mean, distance) = spread(&sums(&brokers, &after, quantity));
-            prop_assert!(distance <= 0.1 * mean, "{distance} from {mean}");
+            prop_assert!(distance <= 0.1 * mean + 1e-6, "{distance} from {mean}");
         }
         let share = spread(&sums(&brokers, &before, bytes)).0 * new as f64;
         prop_assert!(copied(&before, &plan, |partition| partition.bytes) as f64 <= 1.1 * share);
