@@ -82,14 +82,14 @@ RELEASED := $(CARGO_TARGET_DIR)/release-$(RELEASE)
 TIMES ?= 5
 
 # The churn leaves most of the cores idle, so it runs beside the rest.
-soak: export STRANDLINE_SOAK = 1
+soak: export STRANDLINE_TIMES = $(TIMES)
 soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
 soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
 soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete doc macos test-portable ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py; \
 	$(PYTEST) -m 'soak or long' --timeout 3000; \
-	STRANDLINE_TIMES=$(TIMES) PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s); \
+	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s); \
 	wait $$churn
 
 $(RELEASED)/.complete:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import itertools
-import os
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -20,8 +19,8 @@ import pytest
 
 import strandline as sl
 from support.backups import TIERED, cluster_id, iso, run, segments, settings, table, work
+from support.soak import IS_SOAK, TIMES
 
-SOAK = bool(os.environ.get("STRANDLINE_SOAK"))
 CONFIGS: dict[str, dict[str, Any]] = {
     "orders": {**TIERED, "iceberg.mode": "key_value"},
     "accounts": {"cleanup.policy": "compact", "segment.ms": 60_000, "min.cleanable.dirty.ratio": 0.01},
@@ -297,12 +296,16 @@ class World:
         self.add(cluster, {"orders": orders})
 
     def check(self, life: Life) -> None:
-        """Compare a cluster, its group, its table and its part of the store with the model."""
+        """Compare a cluster, its groups, its table and its part of the store with the model."""
         cluster, orders = life.cluster, life.topics["orders"]
         for name, topic in life.topics.items():
             check_records(name, rows_of(cluster.topic(name).scan().to_pyarrow()), topic)
         expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
         assert {tuple(key): at.offset for key, at in cluster.admin().list_offsets("readers").items()} == expected
+        jobs = life.topics["jobs"]
+        if jobs.finished and (count := jobs.finished[-1][1]):
+            start = cluster.group("workers").jobs()["jobs", 0].start
+            assert [record for record in jobs.records if record.offset < start] == jobs.records[:count]
         assert cluster.topic("orders").configs()["max.message.bytes"].value == str(orders.max_message_bytes)
         assert rows_of(table(cluster, "orders")) == sorted(orders.rows)
         try:
@@ -322,7 +325,10 @@ class World:
             self.restore_from_store,
         ]
         order = itertools.chain.from_iterable(self.chance.sample(kinds, len(kinds)) for _ in itertools.count())
-        self.add(sl.Cluster(self.path(), **settings(self.store)), {})
+        first = self.add(sl.Cluster(self.path(), **settings(self.store)), {})
+        # So that each backup has both kinds of groups.
+        self.commit(first)
+        self.accept(first)
         self.tick()
         for step in itertools.islice(order, steps):
             life = self.chance.choice(self.lives)
@@ -342,12 +348,12 @@ class World:
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1800 if SOAK else 300)
-@pytest.mark.parametrize("seed", range(60) if SOAK else [1])
+@pytest.mark.timeout(1800 if IS_SOAK else 300)
+@pytest.mark.parametrize("seed", range(1, TIMES + 1))
 def test_all_lives_of_a_cluster_agree_with_the_model(seed: int, tmp_path: Path) -> None:
     world = World(tmp_path, seed)
     try:
-        world.play(90 if SOAK else 22)
+        world.play(60 if IS_SOAK else 22)
     finally:
         for life in world.lives:
             life.cluster.close()

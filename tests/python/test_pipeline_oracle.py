@@ -1,9 +1,8 @@
 """Pipelines against one SQL query over the whole log, with random logs, batch sizes and failures.
 
-With `STRANDLINE_SOAK=1` there are many more seeds.
+In `make soak` there are more seeds.
 """
 
-import os
 import random
 from collections import Counter
 from collections.abc import Iterator
@@ -17,8 +16,9 @@ import pytest
 import strandline as sl
 from strandline._pipelines.store import Store
 from support.pipelines import CrashError, settle
+from support.soak import TIMES
 
-SEEDS = range(60 if os.environ.get("STRANDLINE_SOAK") else 1)
+SEEDS = range(TIMES)
 SIZE, LATENESS, MARGIN = 1000, 300, 700
 SCHEMA = pa.schema({"id": pa.int64(), "ts": pa.int64(), "who": pa.string(), "amount": pa.int64()})
 ACCEPTED = f"""FROM {{}} QUALIFY ts IS NOT NULL

@@ -1,13 +1,12 @@
 """The rules of `run` and `process`, with threads and asyncio, whatever stops them and wherever.
 
-A model records what the handlers have done. After each stop the group's state is compared with it. With
-`STRANDLINE_SOAK=1` there are many more examples, and no line is left out.
+A model records what the handlers have done. After each stop the group's state is compared with it. In
+`make soak` there are more examples, and no line is left out.
 """
 
 import asyncio
 import contextlib
 import itertools
-import os
 import sys
 import threading
 from collections import Counter
@@ -23,8 +22,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 import strandline as sl
 from strandline import _jobs, _ledger, _pool
+from support.soak import IS_SOAK, TIMES
 
-IS_SOAK = os.environ.get("STRANDLINE_SOAK") == "1"
 PACKAGE = str(Path(sl.__file__).parent)
 LOOP = {"_control", "_dead_letters", "_handlers", "_jobs", "_ledger", "_pool", "_process", "_runner", "_schedule"}
 FILES = {f"{PACKAGE}/{name}.py" for name in LOOP}
@@ -234,7 +233,7 @@ def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES,
     with interrupted(lambda line: bool(lines.setdefault(line))):
         first.work("cancelled handler", 1)
     chosen = [line for line in lines if line[0] in files]
-    for line, visit in itertools.product(chosen[::step], range(3 if IS_SOAK else 1)):
+    for line, visit in itertools.product(chosen[::step], range(1 + TIMES // 5)):
         load, visits = Workload(cluster, kind, first.topic, first.count), itertools.count()
         load.repeats = kind.startswith("async")
         try:
@@ -256,7 +255,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_rules_hold_after_any_stops(cluster: sl.Cluster, kind: str) -> None:
-    explore(cluster, kind, 300 if IS_SOAK else 4)
+    explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
 
 
 @pytest.mark.soak

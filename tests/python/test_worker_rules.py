@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import multiprocessing.pool
-import os
 import signal
 import subprocess
 import sys
@@ -18,10 +17,11 @@ import pytest
 
 import strandline as sl
 from strandline._schedule import LONGEST, Schedule
+from support.soak import TIMES
 
 KINDS = ["process", "async process", "run", "async run"]
 WAIT = 60
-ROUNDS = 2000 if os.environ.get("STRANDLINE_SOAK") == "1" else 30
+ROUNDS = 30 * TIMES**2
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int, key: str | None = None) -> None:

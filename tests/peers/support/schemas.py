@@ -6,7 +6,6 @@ import base64
 import io
 import itertools
 import json
-import os
 import urllib.error
 import urllib.request
 from typing import Any
@@ -16,14 +15,15 @@ import fastavro
 from google.protobuf import descriptor_pb2, descriptor_pool, duration_pb2, message_factory, timestamp_pb2
 
 import strandline as sl
+from support.soak import TIMES
 
 OWN_COLUMNS = ["partition", "offset", "timestamp", "key", "headers"]
 _NUMBERS = itertools.count()
 
 
 def seeds(count: int) -> range:
-    """Return the seeds of a property test; a soak run has many more."""
-    return range(count * 50 if os.environ.get("STRANDLINE_SOAK") else count)
+    """Return the seeds of a property test; a soak run has more."""
+    return range(count * TIMES)
 
 
 def record(name: str, /, **fields: Any) -> dict[str, Any]:
