@@ -116,7 +116,8 @@ class Pipeline:
     idle : str, timedelta or None, default "30s"
         After how long a partition without new records stops keeping windows open.
     start : position, default "earliest"
-        Where a pipeline without a state begins, as in `Topic.scan`.
+        Where a pipeline without a state begins, as in `Topic.scan`. If that is a time, and the inputs' times are the
+        records' timestamps, it begins with the whole window of that time.
     batch_rows : int, default 250000
         The most offsets that one step reads.
     memory : int, default 2 GiB
@@ -230,7 +231,7 @@ class Pipeline:
 
         return self._shown(preview.of_frames(self._spec, frames), frame, check)
 
-    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any]], frame: str | None, check: bool) -> Any:
+    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any], int], frame: str | None, check: bool) -> Any:
         from strandline._pipelines.preview import preview
         from strandline._pipelines.query import to_frame
 
@@ -294,14 +295,13 @@ class Pipeline:
         start : position, optional
             Where the next run begins, as in `Topic.scan`; by default at the pipeline's `start`.
         """
+        from strandline._pipelines.starts import fixed
         from strandline._pipelines.store import Store
 
         stop_earlier(self._client, self.name)
-        topics = {it.topic for it in self._spec.rows.values()} if start is not None else set()
-        scans = {topic: self._client.topic(topic).scan(start, columns=["offset"]) for topic in topics}
-        starts = {topic: {index: first for index, (first, _) in it.ranges.items()} for topic, it in scans.items()}
+        state = {} if start is None else fixed(self._spec, self._client, start)
         with closing(Store(self._spec, self._client)) as store:
-            store.commit([], [], {"starts": starts}, {})
+            store.commit([], [], state, {})
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""

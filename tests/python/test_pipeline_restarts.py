@@ -1,5 +1,7 @@
 """Pipelines that run on a schedule, rest for long, or find changed topics and schemas at their next start."""
 
+import datetime as dt
+import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -110,3 +112,85 @@ def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
         preview("FROM events", None)
     with pytest.raises(sl.PipelineError, match="is UHUGEINT"):
         preview("SELECT md5_number('a') FROM events", columns)
+
+
+@pytest.mark.parametrize("way", ["start", "reset", "preview"])
+def test_a_start_at_a_time_gives_whole_windows_with_their_margins(cluster: sl.Cluster, way: str) -> None:
+    base = cluster.clock.timestamp // 60_000 * 60_000 - 600_000
+    with cluster.producer() as producer:
+        for second in (-130, -30, 1, -1, 20, -125, 40, 200):
+            producer.send("in", {"second": second}, timestamp=base + second * 1000, partition=0)
+    start = dt.datetime.fromtimestamp(base / 1000 + 30, dt.timezone.utc)
+    query = """SELECT count(*) AS n, (FROM earlier e SELECT count(*) WHERE e.window_start = w - INTERVAL 1 MINUTE) AS m
+        FROM (SELECT window_start AS w FROM events) GROUP BY w ORDER BY w"""
+    inputs = {"events": sl.rows("in", partitions=[0]), "earlier": sl.rows("in", partitions=[0], before="1m")}
+    counts = pipeline(
+        cluster, query, inputs=inputs, window="1m", lateness="2m", start=start if way == "start" else "earliest"
+    )
+    if way == "preview":
+        with pytest.warns(UserWarning, match="1 late"):
+            assert counts.preview(start, frame="pyarrow").to_pydict() == {"n": [3, 1], "m": [2, 0]}
+        return
+    if way == "reset":
+        counts.reset(start)
+    counts.run(until="latest")
+    assert (written(cluster, column="n"), written(cluster, column="m")) == ([3], [2])
+
+
+def test_a_start_that_may_cut_a_window_warns(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 2, 1001])
+    with pytest.warns(UserWarning, match="first windows and margins may lack rows"):
+        assert run(cluster, start={0: 1}) == [2]
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        pd.Categorical(pd.period_range("2020-01", periods=2, freq="M")),
+        [dt.date(2020, 1, 1), dt.datetime(2020, 1, 1, 5)],
+        ["a", b"b"],
+        [{1: 2}, 3],
+        pd.cut([1, 2], [0, 1, 2]),
+    ],
+)
+def test_a_frame_is_written_as_by_send_table(cluster: sl.Cluster, cells: Any) -> None:
+    frame = pd.DataFrame({"ts": [1, 2], "cell": cells})
+    send(cluster, [1, 1001])
+    pipeline(cluster, lambda events: frame).run(until="latest")
+    with cluster.producer() as producer:
+        producer.send_table("sent", frame)
+    ours, sent = (cluster.topic(name).scan().to_pyarrow()["value"].to_pylist() for name in ("out", "sent"))
+    assert sorted(map(json.loads, ours), key=str) == sorted(map(json.loads, sent), key=str)
+
+
+def test_results_that_would_be_written_wrongly_are_refused(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 1001])
+    with pytest.raises(ValueError, match="pandas probably made floats of integers"):
+        run(cluster, lambda events: pd.DataFrame({"k": [100, None]}), key="k")
+    with pytest.raises(sl.PipelineError, match="has no column 'k'"):
+        pipeline(cluster, key="k").preview()
+    with pytest.raises(ValueError, match="lacks the output out"):
+        pipeline(cluster, key={"ouy": "ts"})
+    with pytest.raises(sl.PipelineError, match="named 'ts'"):
+        run(cluster, "SELECT ts, ts FROM events")
+    send(cluster, [10**11])
+    with pytest.raises(sl.PipelineError, match="too many for a query on the empty ones"):
+        pipeline(cluster, "SELECT window_start FROM windows").preview()
+
+
+def test_one_odd_time_is_the_only_rejected_row(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        for ts in (1, "n/a", "2", 1001):
+            producer.send("in", {"ts": ts}, partition=0)
+    status = pipeline(cluster, inputs={"events": sl.rows("in", time="ts", partitions=[0])}).run(until="latest")
+    assert (status.written, status.rejected) == (2, 1)
+
+
+@pytest.mark.parametrize("value_format", ["avro", "json-schema", "protobuf"])
+def test_a_column_of_nulls_gets_its_type_later(cluster: sl.Cluster, value_format: str) -> None:
+    for ts, note in enumerate([None, "late", None]):
+        send(cluster, [ts])
+        frame = pd.DataFrame({"ts": [ts], "note": [note]})
+        pipeline(cluster, lambda events: frame, window=None, value_format=value_format).run(until="latest")  # noqa: B023
+    notes = cluster.topic("out").scan(value="schema").to_pyarrow().sort_by("ts")["note"]
+    assert notes.to_pylist() == [None, "late", None]

@@ -31,7 +31,7 @@ _PARSED = pa.timestamp("us", "UTC")
 
 
 def parse_times(texts: Any) -> Any:
-    """Parse ISO 8601. A time without a zone is in UTC, and any other text is null."""
+    """Parse ISO 8601, or milliseconds. A time without a zone is in UTC, and any other text is null."""
 
     def attempt(texts: Any) -> Any:
         for zone in ("UTC", None):
@@ -43,7 +43,13 @@ def parse_times(texts: Any) -> Any:
             return pa.nulls(1, _PARSED)
         return pa.concat_arrays([attempt(texts[: len(texts) // 2]), attempt(texts[len(texts) // 2 :])])
 
-    return attempt(texts.combine_chunks())
+    # A column of numbers is text if its sample has a text, or only nulls.
+    texts = texts.combine_chunks()
+    is_number = pc.match_substring_regex(texts, r"^-?\d{1,15}(\.\d*)?$")
+    if not pc.any(is_number).as_py():
+        return attempt(texts)
+    millis = pc.floor(pc.if_else(is_number, texts, None).cast(pa.float64())).cast(pa.int64())
+    return pc.coalesce(pc.multiply(millis, 1000).cast(_PARSED), attempt(pc.if_else(is_number, None, texts)))
 
 
 def with_time(table: pa.Table, column: str, name: str) -> pa.Table:

@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition, last_of_each_key, with_time
 from strandline._pipelines.query import to_table
 from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.starts import first_ranges
 from strandline._pipelines.windows import (
     ERROR,
     NEVER,
@@ -39,13 +40,14 @@ PIECES = 5
 Tables = dict[str, pa.Table]
 
 
-def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables]:
-    """Return the rows between two positions, and the tables."""
+def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables, int]:
+    """Return the rows between two positions, the tables, and the start of the first window."""
     readers = {name: Reader(spec, name, client) for name in [*spec.rows, *spec.tables]}
     for name in spec.rows:
         readers[name].empty()
-    rows = {name: readers[name].read(readers[name].bounds(start, end)) for name in spec.rows}
-    return rows, {name: _table(readers[name], it.key) for name, it in spec.tables.items()}
+    begin, ranges = first_ranges(spec, readers, start, end)
+    rows = {name: readers[name].read(ranges[name]) for name in spec.rows}
+    return rows, {name: _table(readers[name], it.key) for name, it in spec.tables.items()}, begin
 
 
 def _table(reader: Reader, key: str) -> pa.Table:
@@ -59,7 +61,7 @@ def _table(reader: Reader, key: str) -> pa.Table:
         return pa.schema([*reader.fields, *keys]).empty_table()
 
 
-def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables]:
+def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables, int]:
     """Return frames as rows of one partition, and as tables."""
     if set(frames) != {*spec.rows, *spec.tables}:
         sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
@@ -72,12 +74,13 @@ def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables]:
         for column, values in (own | {ERROR: pa.nulls(count, pa.string())}).items():
             table = table.append_column(column, values)
         rows[name] = table
-    return rows, {name: last_of_each_key(given[name], given[name][it.key]) for name, it in spec.tables.items()}
+    return rows, {name: last_of_each_key(given[name], given[name][it.key]) for name, it in spec.tables.items()}, NEVER
 
 
-def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, check: bool) -> Tables:
+def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, begin: int, check: bool) -> Tables:
     """Return the results by topic, with the windows that are still open."""
     windows, reasons = Windows(spec, query.wants_windows), Counter[str]()
+    windows.begin = begin
     for name, table in rows.items():
         for partition, part in by_partition(table):
             windows.open(name, partition, 0)
@@ -119,6 +122,7 @@ def _calls(windows: Windows) -> tuple[Call, list[Call]]:
         return Call({name: [] for name in names}), []
     times = [floor(table[TIME], size).combine_chunks() for lane in windows.lanes.values() for table in lane.held]
     starts = pa.concat_arrays(times).unique().sort()
+    starts = starts.filter(pc.greater_equal(starts, first))
     cuts = sorted({*(starts[len(starts) * index // PIECES].as_py() for index in range(PIECES)), last})
     found = [windows.slice(start, end) for start, end in [(first, last), *itertools.pairwise(cuts)]]
     whole, *pieces = (call for call in found if call is not None)
@@ -136,8 +140,9 @@ def _compare(spec: Spec, whole: list[pa.Table], sliced: list[pa.Table], count: i
             return
         problem = f"other values of {column!r} in {count} slices than at once"
     advice = "group by window_start" if spec.window else "aggregates need a window"
+    others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
     sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
-    raise PipelineError(f"{sentence}: {advice}; a join needs margins, and LIMIT cannot work. check=False skips this")
+    raise PipelineError(f"{sentence}: {advice}; {others}. check=False skips this")
 
 
 def _first_difference(one: pa.Table, other: pa.Table) -> str | None:

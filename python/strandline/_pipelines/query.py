@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 
 import pyarrow as pa
 
+from strandline._frames import exported
 from strandline._optional import needs
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.windows import INSTANT, OFFSET, PARTITION, TIME, concat, floor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
@@ -28,6 +29,8 @@ _NULLABLE = {
     pa.type_for_alias(name.lower()): name for bits in (8, 16, 32, 64) for name in (f"Int{bits}", f"UInt{bits}")
 }
 _NULLABLE[pa.bool_()] = "boolean"
+# Marks a column of text that is written as the JSON that it is.
+_JSON = {"ARROW:extension:name": "arrow.json"}
 
 
 def visible(table: pa.Table) -> pa.Table:
@@ -49,19 +52,28 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     return frame.lazy() if kind == "lazy" else frame
 
 
-def to_table(frame: Any, what: str) -> pa.Table:
-    """Convert a frame of any library to a table."""
+def to_table(frame: Any, what: str, keys: Sequence[str] = (), is_json: bool = True) -> pa.Table:
+    """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key."""
     polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
     if polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
-        return frame.lazy().collect().to_arrow(compat_level=polars.CompatLevel.oldest())
-    if pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
+        frame = frame.lazy().collect()
+    elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
         # The keys of `groupby` are in the index.
-        is_named = any(name is not None for name in frame.index.names)
-        return pa.Table.from_pandas(pandas.DataFrame(frame).reset_index(drop=not is_named), preserve_index=False)
-    if not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
+        frame = pandas.DataFrame(frame).reset_index(drop=all(name is None for name in frame.index.names))
+    elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
         sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
         raise TypeError(sentence)
-    return pa.table(frame)
+    converted: Any
+    converted, json_columns = exported(frame, [*keys] if len(keys) == 1 else [], None, [*keys], [], is_json)
+    if polars is not None and isinstance(converted, polars.DataFrame):
+        converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
+    table = pa.table(converted)
+    if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
+        raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
+    if missing := [name for name in keys if name not in table.column_names and table.num_rows]:
+        raise PipelineError(f"key: {what} has no column {missing[0]!r}: it has {', '.join(table.column_names)}")
+    fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
+    return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
 
 
 def _for_sql(name: str, table: pa.Table) -> pa.Table:
@@ -138,8 +150,12 @@ class Query:
         if looped := [rows.topic for rows in self.spec.rows.values() if rows.topic in results]:
             sentence = f"pipeline {self.spec.name!r} returns rows for {looped[0]}, which is its input"
             raise PipelineError(sentence)
-        found = {topic: frame for topic, frame in results.items() if frame is not None}
-        return {topic: self._sorted(to_table(frame, f"the result for {topic}")) for topic, frame in found.items()}
+        return {topic: self._result(topic, frame) for topic, frame in results.items() if frame is not None}
+
+    def _result(self, topic: str, frame: Any) -> pa.Table:
+        key, is_json = self.spec.key_of(topic), self.spec.value_format in ("json", "json-schema")
+        keys = [key] if isinstance(key, str) else key or []
+        return self._sorted(to_table(frame, f"the result for {topic}", keys, is_json))
 
     def _input(self, name: str, parts: list[pa.Table]) -> pa.Table:
         table = concat(parts)

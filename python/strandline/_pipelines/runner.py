@@ -14,6 +14,7 @@ import pyarrow as pa
 from strandline import errors
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition
 from strandline._pipelines.specs import PipelineError, PipelineStatus
+from strandline._pipelines.starts import first_offsets
 from strandline._pipelines.store import Store, last_state, rejections
 from strandline._pipelines.windows import NEVER, Windows
 
@@ -120,11 +121,10 @@ class Steps:
             self._table_ends(name)
         self._check_retention()
         if "windows" not in state:
-            for name in spec.rows:
-                starts = state.get("starts", {}).get(spec.rows[name].topic)
-                found = self.readers[name].bounds("earliest" if starts else spec.start)
-                for partition, (offset, _) in found.items():
-                    self.windows.open(name, partition, starts.get(str(partition), offset) if starts else offset)
+            self.windows.begin, found = first_offsets(spec, self.readers, state)
+            for name, ranges in found.items():
+                for partition, (offset, _) in ranges.items():
+                    self.windows.open(name, partition, offset)
         # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
         self._commit([], [])
 

@@ -105,6 +105,10 @@ class Spec:
             (self.batch_rows < 1, "batch_rows must be at least 1"),
             (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
             (
+                isinstance(self.key, dict) and self.output is not None and self.output not in self.key,
+                f"key is a dict of topic to columns, and lacks the output {self.output}",
+            ),
+            (
                 self.value_format not in ("json", "json-schema", "avro", "protobuf"),
                 'value_format must be "json", "json-schema", "avro" or "protobuf"',
             ),

@@ -171,6 +171,9 @@ class Store:
             for topic, table in results:
                 # The key stays in the value, so that a scan of the topic has the same columns.
                 key, value = self.spec.key_of(topic), table.column_names
+                if self.spec.value_format != "json":
+                    # A column of only nulls has no type yet, and a schema that has it as null takes no value later.
+                    value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
                 self._send(topic, table, key=key, value=value, value_format=self.spec.value_format)
             for table in rejected:
                 self._send(self.spec.rejected_topic, table)

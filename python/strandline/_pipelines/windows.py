@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._pipelines.specs import PipelineError
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
@@ -104,6 +106,8 @@ class Windows:
         self.spec = spec
         self.wants_empty = wants_empty
         self.closed: int | None = state["closed"] if state else None
+        # The start of the first window, if the pipeline begins at a time.
+        self.begin: int = state.get("begin", NEVER) if state else NEVER
         self.lanes: dict[tuple[str, int], Lane] = {
             (name, int(partition)): Lane.restored(lane)
             for name, lanes in (state["lanes"] if state else {}).items()
@@ -115,7 +119,7 @@ class Windows:
         lanes: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
         for (name, partition), lane in self.lanes.items():
             lanes[name][str(partition)] = lane.state()
-        return {"closed": self.closed, "lanes": lanes}
+        return {"closed": self.closed, "begin": self.begin, "lanes": lanes}
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Its rows of closed windows are late."""
@@ -135,7 +139,7 @@ class Windows:
     @property
     def has_open_rows(self) -> bool:
         """Whether a row waits for its window to close."""
-        closed = NEVER if self.closed is None else self.closed
+        closed = self.begin if self.closed is None else self.closed
         return any(pc.max(table[TIME]).as_py() >= closed for lane in self.lanes.values() for table in lane.held)
 
     def limit(self, key: tuple[str, int]) -> int:
@@ -174,6 +178,8 @@ class Windows:
                 # Only idle moves can differ from those of the input that reports the same rows.
                 is_new = pc.and_(is_new, pc.equal(reasons, AFTER_MOVE))
             rejected = rows.append_column(REASON, reasons).filter(is_new)
+        if self.begin > NEVER:
+            accepted = accepted.filter(pc.greater_equal(accepted[TIME], self.begin - self.spec.rows[key[0]].before))
         if accepted.num_rows:
             lane.held.append(accepted)
         # Many small tables are slow to slice.
@@ -267,7 +273,11 @@ class Windows:
         size = self.spec.window or 1
         found = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
         first, last = min((it["min"] for it in found), default=-NEVER), max((it["max"] for it in found), default=NEVER)
-        return first // size * size, last // size * size + size
+        first, last = max(first // size * size, self.begin), last // size * size + size
+        if self.wants_empty and self.closed is None and (count := (last - first) // size) > 100 * MOST_WINDOWS:
+            sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows from the time {first} on"
+            raise PipelineError(f"{sentence}, too many for a query on the empty ones: start after the oldest rows")
+        return first, last
 
     def slice(self, start: int, end: int) -> Call | None:
         """Return the call for the windows from `start` to `end`; `None` if it is not needed."""
