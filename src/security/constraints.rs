@@ -33,7 +33,13 @@ pub(crate) fn allow_client<'a>(
         names.filter(|name| !has_names && name.contains('.')).filter_map(|name| ServerName::try_from(name).ok());
     may(&certificate, KeyUsage::digital_signature)
         && above(&certificate, presented.iter()).iter().all(|ca| may(ca, KeyUsage::key_cert_sign))
+        && above(&certificate, trusted.iter().chain(presented)).iter().all(is_for_clients)
         && hosts.all(|host| allow(&certificate, presented.iter().chain(trusted), &host))
+}
+
+/// Returns whether a CA's extended key usage allows clients. rustls checks it in all CAs but the trusted one.
+fn is_for_clients(ca: &X509Certificate<'_>) -> bool {
+    ca.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.any || usage.value.client_auth))
 }
 
 /// Returns the CAs above a certificate.

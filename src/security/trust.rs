@@ -436,7 +436,7 @@ mod tests {
     fn the_whole_chain_of_a_client_must_be_for_clients() {
         use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
-        for (restricted, usage) in [(1, ClientAuth), (1, ServerAuth), (2, ClientAuth), (2, ServerAuth)] {
+        for (restricted, usage) in (0..3).flat_map(|index| [(index, ClientAuth), (index, ServerAuth)]) {
             let [root, intermediate, leaf] =
                 chain("app", |all| all[restricted].extended_key_usages = vec![usage.clone()]);
             let verified =
