@@ -266,7 +266,7 @@ impl Publisher {
             if let Some(remote_segments) = remote_segments {
                 remote_segments.topic_deleted(&topic, id);
             }
-            replicas.remove_topic(&topic, specs)
+            replicas.remove(specs)
         });
         let removed = removing.await;
         if let Some(Err(error)) = removed {

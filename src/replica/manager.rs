@@ -216,12 +216,16 @@ impl ReplicaManager {
 
     /// As [`ReplicaManager::open_blocking`]. If the partition has no folder yet, its log begins at `start`.
     pub fn open_behind(&self, spec: PartitionSpec, start: Option<&LogStart>) -> Result<Arc<Partition>, StorageError> {
-        let slot = self.opening.lock().entry(spec.id.clone()).or_default().clone();
-        let mut slot = slot.lock();
+        let shared = self.opening.lock().entry(spec.id.clone()).or_default().clone();
+        let mut slot = shared.lock();
         if let Some(partition) = slot.as_ref() {
             return Ok(partition.clone());
         }
         if let Some(partition) = self.get(&spec.id.topic, spec.id.partition) {
+            let mut opening = self.opening.lock();
+            if opening.get(&spec.id).is_some_and(|known| Arc::ptr_eq(known, &shared)) {
+                opening.remove(&spec.id);
+            }
             return Ok(partition);
         }
         let id = spec.id.clone();
@@ -314,20 +318,9 @@ impl ReplicaManager {
         self.open.read().get(topic).map(|partitions| partitions.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// Removes a topic, and deletes its folders after `file.delete.delay.ms`. Existing readers of a partition can
-    /// finish. `specs` are all of its partitions.
-    pub fn remove_topic(&self, topic: &str, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
-        self.remove(specs)?;
-        // A new topic with this name may already have partitions.
-        let mut open = self.open.write();
-        if open.get(topic).is_some_and(HashMap::is_empty) {
-            open.remove(topic);
-        }
-        Ok(())
-    }
-
-    /// As [`ReplicaManager::remove_topic`], for some of the partitions.
-    pub(super) fn remove(&self, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
+    /// Removes partitions, and deletes their folders after `file.delete.delay.ms`. Existing readers of a partition can
+    /// finish.
+    pub fn remove(&self, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
         let mut removed = BTreeSet::new();
         for spec in specs {
             let id = spec.id.clone();
@@ -347,8 +340,12 @@ impl ReplicaManager {
                 .with_log(|log| self.dir.delete_log(log).map(|deleted| (deleted, log.config().file_delete_delay_ms)))?;
             self.trash.put(deleted, self.clock.now().saturating_add(delay));
             removed.insert(id.clone());
-            if let Some(partitions) = self.open.write().get_mut(&id.topic) {
+            let mut open = self.open.write();
+            if let Some(partitions) = open.get_mut(&id.topic) {
                 partitions.remove(&id.partition);
+                if partitions.is_empty() {
+                    open.remove(&id.topic);
+                }
             }
         }
         self.forget(&removed)
@@ -573,15 +570,23 @@ mod tests {
         let removed = || vec![PartitionSpec { topic_id: Uuid([6; 16]), ..spec() }];
         let manager = start(&fs);
         let partition = manager.open_blocking(spec()).unwrap();
-        manager.remove_topic("flights", removed()).unwrap();
+        manager.remove(removed()).unwrap();
         assert!(manager.get("flights", 0).is_some_and(|open| Arc::ptr_eq(&open, &partition)));
         drop((partition, manager));
         // The same with a partition that is not open.
         let manager = start(&fs);
-        manager.remove_topic("flights", removed()).unwrap();
+        manager.remove(removed()).unwrap();
         assert!(manager.has(&spec().id));
-        manager.remove_topic("flights", vec![spec()]).unwrap();
+        manager.remove(vec![spec()]).unwrap();
         assert!(!manager.has(&spec().id));
+    }
+
+    #[test]
+    fn a_removed_partition_leaves_no_entry() {
+        let manager = start(&Arc::new(MemoryFs::new()));
+        manager.open_blocking(spec()).unwrap();
+        manager.remove(vec![spec()]).unwrap();
+        assert!(manager.open.read().is_empty() && manager.opening.lock().is_empty());
     }
 
     #[test]

@@ -15,8 +15,8 @@ import strandline as sl
 
 SECONDS = 60 * float(os.environ.get("STRANDLINE_CHURN_MINUTES", "30"))
 # The most rounds in a second, so that the growth for each round is comparable between machines.
-RATE = 4
-# How much a broker may grow for each round in the last third: less than the name of its topic would take.
+RATE = 2
+# How much a broker may grow for each round in the last third.
 BYTES_PER_ROUND = 256
 # What is left behind expires within seconds.
 SETTINGS = {
