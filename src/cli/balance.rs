@@ -102,7 +102,8 @@ impl Drain {
         let options = self.moves.options();
         let report = with_progress(admin, &options, admin.drain(&self.brokers, self.keep_vote, &options)).await?;
         self.moves.write(&report, output, json)?;
-        for id in self.brokers.iter().filter(|_| !json && !self.moves.dry_run) {
+        let may_stop = |id: &&NodeId| !self.keep_vote && !report.voters.contains(id);
+        for id in self.brokers.iter().filter(may_stop).filter(|_| !json && !self.moves.dry_run) {
             writeln!(
                 output,
                 "Broker {id} is empty. To remove it, stop it and run `strandline cluster unregister {id}`."

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use strandline_cluster::{BrokerSettings, RunningBroker, StartError, serve_for_parent};
+use strandline_cluster::{BrokerSettings, RunningBroker, StartError, check_single, serve_for_parent};
 use strandline_common::log_levels;
 use strandline_security::Secret;
 use tokio::runtime::Runtime;
@@ -95,6 +95,7 @@ impl Serve {
         if let Some(address) = &self.http {
             settings = settings.with_http(address);
         }
+        check_single(&settings)?;
         runtime.block_on(async {
             let mut terminate = signal(SignalKind::terminate())?;
             let mut interrupt = signal(SignalKind::interrupt())?;

@@ -61,6 +61,7 @@ pub use faults::{InterruptedRequests, RefusedRequests};
 pub use fork::ForkOptions;
 pub use links::Links;
 pub use local::{LocalCluster, LocalError};
+pub use members::check_single;
 pub use metrics::metrics_table;
 pub use network::Network;
 pub use new_cluster::{NewCluster, NewFile, NewNode};

@@ -127,7 +127,10 @@ impl Roster {
 }
 
 /// Refuses to start a single broker in the data dir of several, because it would take their folders for stray partitions.
-pub(super) fn check_single(settings: &BrokerSettings) -> Result<(), LocalError> {
+///
+/// # Errors
+/// A data dir has the folders of several brokers.
+pub fn check_single(settings: &BrokerSettings) -> Result<(), LocalError> {
     // The start reports invalid settings.
     let Ok(values) = settings.values() else { return Ok(()) };
     rules::data_dirs(&values).iter().try_for_each(|dir| check_folders(settings.file_system.as_ref(), Path::new(dir), 1))

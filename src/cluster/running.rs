@@ -241,8 +241,7 @@ impl BoundBroker {
         voters: Vec<Voter>,
     ) -> Result<RunningBroker, StartError> {
         let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
-        let here =
-            controllers.as_ref().map(|server| advertised_controller(&properties, server.address())).transpose()?;
+        let here = controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
         let broker = Broker::open(BrokerOptions {
             properties: properties.clone(),
             clock: settings.clock.clone(),
@@ -444,9 +443,14 @@ impl RunningBroker {
 }
 
 /// Returns the address of the controller listener for other nodes.
-fn advertised_controller(properties: &Values, address: SocketAddr) -> Result<(String, u16), StartError> {
-    let (host, port) = listener::advertised_controller(properties, &address.ip().to_string(), address.port())
-        .map_err(StartError::Listeners)?;
+fn advertised_controller(properties: &Values, server: &Server) -> Result<(String, u16), StartError> {
+    let (address, spec) = (server.address(), server.spec());
+    // The principal of a Kerberos service has its host's name.
+    let is_kerberos = spec.protocol.has_login()
+        && properties.get(strandline_config::security::SASL_MECHANISM_CONTROLLER_PROTOCOL) == "GSSAPI";
+    let host = if is_kerberos { spec.endpoint.host.clone() } else { address.ip().to_string() };
+    let (host, port) =
+        listener::advertised_controller(properties, &host, address.port()).map_err(StartError::Listeners)?;
     Ok((if host.is_empty() { nodename() } else { host }, port))
 }
 

@@ -1,8 +1,12 @@
 """Kerberos: our client with both brokers, and Java's client and kcat with our broker."""
 
 import os
+import socket
 import subprocess
+import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any
 
 import pytest
@@ -251,3 +255,57 @@ def test_nodes_log_in_to_each_other(realm: Realm) -> None:
     with sl.Cluster(brokers=2, listen="127.0.0.2:0", config=config) as cluster:
         assert cluster.create_topic("flights", replication_factor=2).describe().in_sync
     assert realm.tickets_issued("kafka/127.0.0.2") >= 2
+
+
+def test_a_node_joins_by_its_host_name(realm: Realm, tmp_path: Path) -> None:
+    voter, nodes = f"localhost:{free_port()}", []
+    with ExitStack() as stack:
+        for node, (roles, more) in enumerate([("broker,controller", f",CONTROLLER://{voter}"), ("broker", "")]):
+            settings = {
+                "process.roles": roles,
+                "node.id": str(node),
+                "log.dirs": str(tmp_path / f"data-{node}"),
+                "listeners": f"PLAINTEXT://localhost:0{more}",
+                "controller.listener.names": "CONTROLLER",
+                "controller.quorum.voters": f"0@{voter}",
+                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
+                "listener.name.controller.gssapi.sasl.jaas.config": realm.jaas("kafka/localhost"),
+            }
+            (file := tmp_path / f"{node}.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))
+            subprocess.run([strandline_binary(), "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", file], check=True)
+            nodes.append(stack.enter_context(subprocess.Popen([strandline_binary(), "serve", file], stdout=PIPE)))
+            stack.callback(nodes[-1].kill)
+            assert nodes[-1].stdout.readline().startswith(b"strandline is ready")
+
+
+SLOW_EXIT = """
+import contextlib, ctypes, fcntl, os, sys, strandline as sl
+settings = {"security_protocol": "SASL_PLAINTEXT", "default_api_timeout_ms": 2000, "request_timeout_ms": 2000}
+with contextlib.suppress(sl.errors.KafkaError):
+    sl.Admin(sys.argv[1], sasl_kerberos_keytab=sys.argv[2], **settings).list_topics()
+# After the destructors of all libraries, the exit waits to write to a full pipe.
+os.write(1, bytes(fcntl.fcntl(1, fcntl.F_GETPIPE_SZ)))
+libc = ctypes.CDLL(None)
+libc.fdopen.restype = ctypes.c_void_p
+libc.fputs(b"end", ctypes.c_void_p(libc.fdopen(os.dup(1), b"w")))
+sys.exit(3)
+"""
+
+
+@pytest.mark.long
+def test_a_login_that_waits_for_its_kdc_does_not_abort_the_exit(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = [sys.executable, "-c", SLOW_EXIT, secure_strandline.at("KERBEROS"), str(realm.keytab("alice"))]
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        lines = (realm.folder / "krb5.conf").read_text().splitlines()
+        changed = [f"kdc = 127.0.0.1:{silent.getsockname()[1]}" if "kdc = 127" in line else line for line in lines]
+        (tmp_path / "krb5.conf").write_text("\n".join(changed))
+        monkeypatch.setenv("KRB5_CONFIG", str(tmp_path / "krb5.conf"))
+        with subprocess.Popen(command, stdout=PIPE) as program:
+            # The library gives up after 18 s.
+            with suppress(subprocess.TimeoutExpired):
+                program.wait(26)
+            output, _ = program.communicate(timeout=60)
+    assert (program.returncode, output[-3:]) == (3, b"end")

@@ -116,6 +116,9 @@ def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
     assert (len(drained["moves"]), drained["brokers"][2]["after"]["replicas"]) == (8, 0)
     assert "it is a voter" in run(trio, "unregister", "2", fails=1)
     assert "Note: broker 2 is cordoned" in run(trio, "balance")
+    with pytest.raises(errors.InvalidReplicaAssignmentError, match="broker 2 is cordoned"):
+        trio.admin().reassign({("flights", 0): [2]}, dry_run=True)
+    assert "stop it" not in run(trio, "drain", "2", "--keep-vote")
     run(trio, "uncordon", "2")
     until("it gets replicas", lambda: "Moved" in run(trio, "balance"))
     assert "Note: node 2 loses its vote in the metadata quorum: the voters are then [0, 1]" in run(trio, "drain", "2")
@@ -237,6 +240,10 @@ def test_a_data_dir_is_refused_with_other_brokers(tmp_path: Path, had: int, wron
     for count in wrong:
         with pytest.raises(errors.InvalidRequestError, match=f"brokers is {count}, and .*: it must be {had}"):
             sl.Cluster(tmp_path, brokers=count)
+    if had > 1:
+        command = [BINARY, "serve", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:0"]
+        served = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        assert (served.returncode, "has the brokers [0, 1, 2]" in served.stderr) == (1, True)
     assert sorted(tmp_path.rglob("*")) == files
     with sl.Cluster(tmp_path, brokers=had) as cluster:
         assert "broker" in cluster.admin().list_topics()
@@ -273,6 +280,10 @@ def test_a_move_names_its_only_source_if_that_is_down() -> None:
         cluster.broker(1).stop()
         with pytest.raises(InterruptedError):
             admin.reassign({("flights", index): [0]}, progress=interrupt, timeout=60)
+        with pytest.raises(
+            errors.LeaderNotAvailableError, match=r"no leader to copy from: start one of its brokers .1."
+        ):
+            admin.drain(1, timeout=60)
 
 
 def test_a_single_broker_cannot_grow(cluster: sl.Cluster) -> None:

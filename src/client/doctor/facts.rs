@@ -220,11 +220,12 @@ impl Failure {
             ),
             ClientError::Disconnected { cause, .. } => Failure::Other(cause.clone()),
             ClientError::Kafka { code, context, message } if stage == Stage::LoggingIn => {
+                let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
+                let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
                 let advice = match *code {
-                    ErrorCode::SASL_AUTHENTICATION_FAILED => "; check the user and the password",
+                    ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the user and the password",
                     _ => "",
                 };
-                let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
                 Failure::Login(format!("{context} fails: {reason}{advice}"))
             }
             other => Failure::Other(other.to_string().into()),

@@ -90,6 +90,7 @@ impl Initiator {
         // The library waits for DNS and the KDC.
         let beginning = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
+            let _login = super::exit::login();
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
             if let (true, Tickets::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
                 Library::destroy_cache(cache);

@@ -159,14 +159,17 @@ impl Library {
         if let Some(library) = LOADED.get() {
             return Ok(library);
         }
-        let name = std::env::var(VARIABLE).unwrap_or_else(|_| FILE.to_owned());
+        let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()).unwrap_or_else(|| FILE.to_owned());
         let library = open(&name).map_err(|cause| {
             Problem::other(format!(
                 "the Kerberos library {name} cannot be loaded ({cause}): install MIT Kerberos (libgssapi-krb5-2 on \
                  Debian, krb5-libs on Red Hat), or set {VARIABLE} to the path of its {FILE}"
             ))
         })?;
-        Ok(LOADED.get_or_init(|| library))
+        Ok(LOADED.get_or_init(|| {
+            super::exit::guard();
+            library
+        }))
     }
 
     /// Returns the bytes of a buffer that the library has filled, and releases it.

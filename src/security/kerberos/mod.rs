@@ -13,12 +13,14 @@
 //! | file | content |
 //! |---|---|
 //! | `library` | the library's functions and handles |
+//! | `exit` | keeps logins out of the library while the process exits |
 //! | `problem` | its errors |
 //! | `client` | tickets from a keytab or a ticket cache, and the client's messages |
 //! | `server` | the keytab of a listener, and the broker's messages |
 //! | `rules` | the user of a principal |
 
 mod client;
+mod exit;
 mod library;
 mod problem;
 mod rules;

@@ -75,6 +75,16 @@ impl Rules {
     }
 }
 
+/// Converts a replacement of Java, in which a backslash escapes, for the regex crate, which reads `$1_` as a longer name.
+fn of_java(replacement: &str) -> Option<String> {
+    let converted =
+        Regex::new(r"\\(.)|\$(\d+)").ok()?.replace_all(replacement, |found: &Captures<'_>| match found.get(1) {
+            Some(escaped) => escaped.as_str().replace('$', "$$"),
+            None => format!("${{{}}}", &found[2]),
+        });
+    Some(converted.into_owned())
+}
+
 impl Rule {
     fn of(parts: &Captures<'_>, numbers: &Regex) -> Option<Rule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
@@ -84,10 +94,8 @@ impl Rule {
         }
         let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
         let substitution = match part(4).zip(part(5)) {
-            // Java writes $1, and the regex crate reads $1_ as a longer name.
             Some((pattern, replacement)) => {
-                let replacement = numbers.replace_all(replacement, "$${$1}").into_owned();
-                Some((Regex::new(pattern).ok()?, replacement, usize::from(part(6).is_none())))
+                Some((Regex::new(pattern).ok()?, of_java(replacement)?, usize::from(part(6).is_none())))
             }
             None => None,
         };
@@ -139,6 +147,7 @@ mod tests {
             ("RULE:[1:$1]s/a/o/", "banana@AWAY", Some("bonana")),
             ("RULE:[1:$1]s/a/o/g", "banana@AWAY", Some("bonono")),
             ("RULE:[1:$1](app-.*)s/app-(.*)/$1_app/", "app-x@AWAY", Some("x_app")),
+            (r"RULE:[1:$1]s/o/\.\$1/", "bob@AWAY", Some("b.$1b")),
             // A result that is not a simple name is refused, and later rules are not tried.
             ("RULE:[1:$1@$0],DEFAULT", "alice@HOME", None),
         ] {

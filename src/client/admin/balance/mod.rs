@@ -22,6 +22,7 @@ use strandline_protocol::ErrorCode;
 use tokio::sync::watch;
 
 use super::Admin;
+use super::nodes::Vote;
 use crate::{ClientError, Result};
 use mover::Mover;
 use survey::Survey;
@@ -105,6 +106,8 @@ pub struct Report {
     pub brokers: Vec<(NodeId, Load, Load)>,
     /// What could not be done, and what remains to do.
     pub notes: Vec<String>,
+    /// The drained brokers whose vote the metadata quorum cannot do without.
+    pub voters: Vec<NodeId>,
 }
 
 impl Admin {
@@ -171,7 +174,9 @@ impl Admin {
             report.notes.extend(mover.finish().await?);
         }
         for id in leaving.iter().filter(|_| !keeps_vote) {
-            report.notes.extend(self.retire_voter(*id, options.dry_run).await?.note(*id));
+            let vote = self.retire_voter(*id, options.dry_run).await?;
+            report.voters.extend(matches!(vote, Vote::Kept(_)).then_some(*id));
+            report.notes.extend(vote.note(*id));
         }
         Ok(report)
     }
@@ -194,6 +199,12 @@ impl Admin {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
                 let sentence =
                     format!("the replicas are {target:?}: they must be some of the brokers {ids:?}, each once");
+                let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
+                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
+            }
+            let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
+            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
+                let sentence = format!("broker {id} is cordoned: `strandline cluster uncordon {id}` ends that");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
             }

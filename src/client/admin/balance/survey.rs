@@ -23,6 +23,8 @@ pub(super) struct Survey {
     pub(super) misdirected: Vec<TopicPartition>,
     /// For each closed broker, why it is closed.
     pub(super) closed: Vec<String>,
+    /// The brokers that run and are cordoned.
+    pub(super) cordoned: Vec<NodeId>,
     /// The partitions without a leader.
     leaderless: Vec<usize>,
     /// The topics that have logs, and that the metadata lacks.
@@ -113,6 +115,7 @@ impl Survey {
                 Some(dirs) => {
                     let dirs = dirs?;
                     let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
+                    self.cordoned.extend(is_cordoned.then_some(id));
                     if leaving.contains(&id) {
                         let replicas = dirs.iter().flat_map(|dir| &dir.replicas);
                         self.stored.insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
@@ -153,9 +156,19 @@ impl Survey {
             );
             refused(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
         })?;
-        let is_moved = |index: &&usize| plan.moves.binary_search_by_key(*index, |(moved, _)| *moved).is_ok();
-        if let Some(index) = self.leaderless.iter().find(is_moved) {
-            let (name, replicas) = (&self.names[*index], &self.partitions[*index].replicas);
+        let sources = |index: &usize| {
+            let name = &self.names[*index];
+            match self.moving.binary_search_by(|one| one.partition.cmp(name)) {
+                Ok(at) => Some(&self.moving[at].before).filter(|before| before.iter().any(|id| leaving.contains(id))),
+                Err(_) => None,
+            }
+            .or_else(|| {
+                let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
+                is_moved.then_some(&self.partitions[*index].replicas)
+            })
+            .map(|replicas| (name, replicas))
+        };
+        if let Some((name, replicas)) = self.leaderless.iter().find_map(sources) {
             let sentence = format!(
                 "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
             );
@@ -198,6 +211,6 @@ impl Survey {
             )
         });
         let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();
-        Report { moves, brokers, notes: hidden.into_iter().collect() }
+        Report { moves, brokers, notes: hidden.into_iter().collect(), voters: Vec::new() }
     }
 }
