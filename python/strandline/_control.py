@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextvars
 import logging
+import os
 import signal
 import threading
 import time
@@ -81,6 +82,15 @@ class _Termination:
             else:
                 control.stop()
         self.has_arrived = True
+
+
+def _after_fork() -> None:
+    """Let SIGTERM end a child that a handler has forked, in which no loop runs."""
+    if isinstance(signal.getsignal(signal.SIGTERM), _Termination):
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+os.register_at_fork(after_in_child=_after_fork)
 
 
 def _termination() -> _Termination | None:

@@ -12,6 +12,8 @@ from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
+from strandline._strandline import Delivery
+
 
 class WrongHandler(BaseException):
     """A handler has returned work that it has not done. This ends the work, and is no failure of the message."""
@@ -57,7 +59,7 @@ def wait_for(result: object) -> None:
     """Wait for the work that a handler has returned in a thread, if any."""
     if isinstance(result, Future):
         wait_for(result.result())
-    elif isinstance(result, CoroutineType | asyncio.Future):
+    elif inspect.isawaitable(result) and not isinstance(result, Delivery):
         if isinstance(result, CoroutineType):
             result.close()
         sentence = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
@@ -71,9 +73,8 @@ async def await_for(result: object) -> None:
     if isinstance(result, Future):
         await await_for(await asyncio.wrap_future(result))
     elif inspect.isawaitable(result):
-        returned = await result
         # An `async def` may return work too.
-        if isinstance(returned, Future) or inspect.isawaitable(returned):
+        if (returned := await result) is not None:
             await await_for(returned)
     else:
         _refuse_generator(result)

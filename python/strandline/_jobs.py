@@ -51,7 +51,11 @@ class JobRunner(Runner[Job]):
                     if native.ended:
                         break
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
-                break
+                if native.ended or pool.is_idle():
+                    break
+                # A slow job holds the jobs back that are far after it, so the queue may only seem idle.
+                while not native.ended and not await pool.wait(pool.is_idle):
+                    await self._rescue()
             elif job._is_last and self.dead_letters is not None:
                 await self._give_up_untried(job)
             else:

@@ -54,7 +54,8 @@ def check_caller() -> bool:
 
 def check_job(job: object) -> None:
     """Raise a `TypeError` if the job of the last turn is an argument of a call that has not ended."""
-    holders = gc.get_referrers(job)
+    # A thread may have its arguments in a list.
+    holders = [*gc.get_referrers(job), *threading.enumerate()]
     # The arguments of a call are a tuple or a dict, and an object may have its attributes in a dict.
     containers = [holder for holder in holders if type(holder) in (tuple, dict)]
     for _ in range(3):

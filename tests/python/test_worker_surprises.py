@@ -1,6 +1,8 @@
 """Work that a handler only starts, topics that are deleted under a worker, and the broker's dead letters."""
 
 import asyncio
+import multiprocessing
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -38,7 +40,7 @@ def test_the_future_of_an_async_handler_is_awaited(cluster: sl.Cluster, topic: s
         assert asyncio.run(main()) == (0, 1)
 
 
-@pytest.mark.parametrize("way", ["timer", "partial", "thread", "to_thread"])
+@pytest.mark.parametrize("way", ["timer", "list", "partial", "thread", "to_thread"])
 def test_a_loop_that_passes_its_job_on_is_refused(cluster: sl.Cluster, topic: sl.Topic, way: str) -> None:
     ended = threading.Lock()
 
@@ -54,6 +56,8 @@ def test_a_loop_that_passes_its_job_on_is_refused(cluster: sl.Cluster, topic: sl
                     assert job.offset == 0
                     if way == "timer":
                         threading.Timer(0, work, args=(job,)).start()
+                    elif way == "list":
+                        threading.Thread(target=work, args=[job]).start()
                     elif way == "partial":
                         pool.submit(partial(work, job))
                     elif way == "thread":
@@ -126,3 +130,57 @@ def test_a_failed_job_is_not_accepted_through_a_generator_expression(cluster: sl
     with queue_of(cluster, topic, 1) as queue, pytest.raises(LookupError):
         work()
     assert cluster.group(topic.name).jobs()[topic.name, 0].lag == 1
+
+
+def test_lazy_work_that_a_handler_returns_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    class Query:
+        def __await__(self) -> Any:
+            yield
+
+    async def wrapped(_: sl.Job) -> Any:
+        return (step for step in "abc")
+
+    async def main() -> None:
+        await queue_of(cluster, topic, 0, "async_").run(wrapped)
+
+    with pytest.raises(TypeError, match="threads cannot await"):
+        queue_of(cluster, topic, 1).run(lambda _: Query())
+    with pytest.raises(TypeError, match="its body would never run"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("read", [lambda consumer: consumer.poll(timeout=0), iter])
+def test_a_handler_cannot_take_messages_that_process_would_commit(
+    cluster: sl.Cluster, topic: sl.Topic, read: Any
+) -> None:
+    queue_of(cluster, topic, 1).close()
+    with (
+        cluster.consumer(topic.name, auto_offset_reset="earliest", stop_at_end=True) as consumer,
+        pytest.raises(sl.errors.InvalidRequestError, match="process is running on this consumer"),
+    ):
+        consumer.process(lambda _: read(consumer), retries=0)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_sigterm_ends_a_child_of_a_handler(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    forking, codes = multiprocessing.get_context("fork"), []
+    has_begun = forking.Event()
+
+    def handle(_: sl.Job) -> None:
+        child = forking.Process(target=lambda: (has_begun.set(), threading.Event().wait(20)))
+        child.start()
+        has_begun.wait(60)
+        child.terminate()
+        child.join()
+        codes.append(child.exitcode)
+        queue.stop()
+
+    queue = queue_of(cluster, topic, 1)
+    queue.run(handle)
+    assert codes == [-signal.SIGTERM]
+
+
+def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    queue_of(cluster, topic, 2100).close()
+    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=1)
+    assert queue.run(lambda job: job.offset == 0 and threading.Event().wait(4), workers=4).done == 2100

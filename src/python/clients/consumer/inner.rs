@@ -438,6 +438,7 @@ impl Inner {
     }
 }
 
+/// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
 pub(crate) struct Processing {
     /// The `Processor` of `_process.py`.
     pub(crate) processor: Py<PyAny>,

@@ -573,6 +573,7 @@ faces! {
             let mut waited = false;
             loop {
                 inner.check_open()?;
+                inner.check_not_processing()?;
                 inner.run_callbacks(py)?;
                 let messages = inner.take(most.unwrap_or(usize::MAX));
                 let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
@@ -585,6 +586,7 @@ faces! {
         }
 
         fn __iter__(slf: Py<Self>) -> PyResult<Py<Self>> {
+            slf.get().0.inner()?.check_not_processing()?;
             slf.get().0.inner()?.ends.lock().at.clear();
             Ok(slf)
         }
@@ -645,15 +647,18 @@ faces! {
         )]
         fn poll(slf: &Bound<'_, Self>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Coroutine> {
             let (most, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
+            slf.get().0.inner()?.check_not_processing()?;
             later("AsyncConsumer.poll", slf, most, Some(timeout))
         }
 
         fn __aiter__(slf: Py<Self>) -> PyResult<Py<Self>> {
+            slf.get().0.inner()?.check_not_processing()?;
             slf.get().0.inner()?.ends.lock().at.clear();
             Ok(slf)
         }
 
         fn __anext__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
+            slf.get().0.inner()?.check_not_processing()?;
             later("AsyncConsumer.__anext__", slf, None, None)
         }
 
@@ -678,6 +683,7 @@ faces! {
 fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
     loop {
         inner.check_open()?;
+        inner.check_not_processing()?;
         inner.run_callbacks(py)?;
         if let Some(message) = inner.buffer.lock().pop() {
             return Ok(Some(message));

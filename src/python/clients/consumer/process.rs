@@ -26,7 +26,6 @@ use crate::runtime::coroutine::{Coroutine, Step};
 use crate::runtime::types::Named;
 use crate::runtime::{convert, errors, types};
 
-/// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
 /// One call of `_poll`.
 struct Polling {
     inner: Arc<Inner>,
@@ -63,6 +62,16 @@ impl Polling {
 }
 
 impl Inner {
+    /// Refuses to return messages while `process` is running, which would commit them.
+    pub(crate) fn check_not_processing(&self) -> PyResult<()> {
+        match *self.processing.borrow() {
+            Some(_) => Err(errors::invalid(
+                "process is running on this consumer, and polls it: a handler needs no poll to stay in the group",
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the processor, if `process` is running.
     pub(crate) fn processor<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
         self.processing.borrow().as_ref().map(|processing| processing.processor.bind(py).clone())
