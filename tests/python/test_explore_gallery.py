@@ -93,6 +93,7 @@ def test_a_fault_shows_a_mistake(name: str, kind: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.parametrize("name", GALLERY)
 def test_a_faulty_program_is_found_each_time_within_30_seconds(name: str) -> None:
     for _ in range(int(os.environ.get("STRANDLINE_EXPLORATIONS", "10"))):
