@@ -107,7 +107,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             forget()
     cluster = run and _uses_kafka(item) and run.clusters.running(_spec(item))
     if run:
-        run.before = set(cluster.admin().list_topics()) if cluster else set()
+        # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
+        if not cluster:
+            run.before = set()
+        elif any(broker.state == "running" for broker in cluster.brokers):
+            run.before = set(cluster.admin().list_topics())
 
 
 @pytest.hookimpl(wrapper=True)

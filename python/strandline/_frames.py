@@ -177,6 +177,13 @@ def _check_key(series: pandas.Series, name: str) -> None:
     warnings.warn(f"{found}, {advice}", stacklevel=4)
 
 
+def _warn_of_whole_floats(present: list[float], name: str) -> None:
+    """Warn of a key with nulls that may have come from pandas. Its type has no other way to be float, so it is sent."""
+    if present and all(number % 1 == 0 for number in present):
+        sentence = f"key: column {name!r} has whole floats and a null, so pandas may have made floats of integers"
+        warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)
+
+
 def _of_frame(
     data: object, whole: list[str], timestamp: str | None, keys: list[str], is_json: bool
 ) -> tuple[object, list[str]]:
@@ -191,7 +198,14 @@ def _of_frame(
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _of_pandas(data, whole, timestamp, is_json)
+    elif (pyarrow := sys.modules.get("pyarrow")) is not None and isinstance(data, pyarrow.Table):
+        for name, column in zip(data.column_names, data.columns, strict=True):
+            if name in keys and column.null_count and pyarrow.types.is_floating(column.type):
+                _warn_of_whole_floats(column.drop_null()[:1000].to_pylist(), name)
     elif polars is not None and isinstance(data, polars.DataFrame):
+        for name in {*keys} & {*data.columns}:
+            if data[name].null_count() and data[name].dtype.is_float():
+                _warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
         return _of_polars(data, whole)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")

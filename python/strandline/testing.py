@@ -301,7 +301,7 @@ class KafkaTopic(str):
         wanted, until = operator.index(count or 0), time.monotonic() + float(timeout)
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
-        if not any(broker.is_running for broker in self.cluster.brokers):
+        if not any(broker.state == "running" for broker in self.cluster.brokers):
             try:
                 self.cluster.wait_healthy(timeout)
             except TimeoutError:

@@ -5,6 +5,7 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 
@@ -119,8 +120,29 @@ def test_names_that_would_become_one_are_reported(cluster: sl.Cluster, producer:
         cluster.topic("t").scan(value="json").to_duckdb()
 
 
-def test_waiting_for_messages_ends_if_no_broker_runs(cluster: sl.Cluster) -> None:
-    cluster.brokers[0].kill()
+def test_old_records_warn_if_the_retention_cannot_be_read(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    cluster.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1)
+    with pytest.warns(UserWarning, match="retention.ms of the topic could not be read"):
+        producer.send("t", "v", timestamp=START).result()
+
+
+@pytest.mark.parametrize("position", [{0: START}, [START]])
+def test_a_time_is_no_offset_of_a_partition(cluster: sl.Cluster, position: Any) -> None:
+    for side in ("start", "end"):
+        with pytest.raises(ValueError, match="looks like a time"):
+            cluster.topic("t").scan(**{side: position})
+
+
+def test_a_float_key_that_has_passed_through_another_library_warns(producer: sl.Producer) -> None:
+    frame = pd.DataFrame({"id": [7, None], "n": [1, 2]})
+    for converted in (pa.Table.from_pandas(frame), pl.from_pandas(frame)):
+        with pytest.warns(UserWarning, match="floats of integers"):
+            producer.send_table("t", converted, key="id")
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_waiting_for_messages_ends_if_no_broker_runs(cluster: sl.Cluster, fault: str) -> None:
+    getattr(cluster.brokers[0], fault)()
     with pytest.raises(AssertionError, match="no broker ran"):
         KafkaTopic("t", cluster).messages(1, timeout=0.1)
 
@@ -132,7 +154,8 @@ class TestOutage:
         kafka_cluster.brokers[0].kill()
 
     @pytest.mark.usefixtures("_down")
-    def test_a_fixture_of_a_class_keeps_a_broker_down(self, kafka_cluster: sl.Cluster) -> None:
+    @pytest.mark.parametrize("_turn", [1, 2])
+    def test_a_fixture_of_a_class_keeps_a_broker_down(self, kafka_cluster: sl.Cluster, _turn: int) -> None:
         assert not kafka_cluster.brokers[0].is_running
 
 

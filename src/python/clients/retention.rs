@@ -1,7 +1,7 @@
 //! Warns a producer whose records are older than the retention of their topic: brokers accept and soon delete them.
 //!
 //! The configs of a topic are requested at a record with an old timestamp, and again after a while, because they may
-//! change. If they are not available, for example without the permission, there is no warning and no further request.
+//! change. If they are not available, for example without the permission, the default retention is assumed.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,7 +20,11 @@ const RECENT: i64 = 60_000;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How many milliseconds the configs of a topic count as known.
 const KNOWN: i64 = 2_000;
+/// After how many milliseconds configs that were not available are requested again.
+const UNKNOWN: i64 = 60_000;
 const HOUR: i64 = 3_600_000;
+/// The default of `retention.ms`.
+const WEEK: i64 = 7 * 24 * HOUR;
 
 /// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
 #[derive(Default)]
@@ -47,9 +51,12 @@ impl Retention {
     /// Returns the warning, if retention deletes a record of this age.
     pub(crate) async fn check(&self, source: &Source, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
-        let limit = tokio::time::timeout(PATIENCE, limit(admin, topic)).await.ok()??;
+        let (limit, lasts, setting) = match tokio::time::timeout(PATIENCE, limit(admin, topic)).await {
+            Ok(Some(limit)) => (limit, KNOWN, format!("is {limit}")),
+            _ => (WEEK, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
+        };
         if age <= limit {
-            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(KNOWN)));
+            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(lasts)));
             return None;
         }
         let old = match age / HOUR {
@@ -58,7 +65,7 @@ impl Retention {
             hours => format!("{} days", hours / 24),
         };
         Some(format!(
-            "a record for topic {topic} has a timestamp that is {old} old, and retention.ms of the topic is {limit}: \
+            "a record for topic {topic} has a timestamp that is {old} old, and retention.ms of the topic {setting}: \
              retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
              call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
         ))

@@ -140,19 +140,28 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
     Ok(Some(offsets))
 }
 
-/// Refuses an offset that no partition has reached, and that looks like a time since 1970.
+/// Refuses an offset that is far after the end of each partition, and that looks like a time since 1970.
 pub(crate) fn check_offset(scan: &Scan, position: &Position, what: &str) -> PyResult<()> {
-    let Position::Offset(offset) = *position else { return Ok(()) };
+    match position {
+        Position::Offset(offset) => check_not_time(scan, *offset, what),
+        Position::Offsets(offsets) => offsets.values().try_for_each(|offset| check_not_time(scan, *offset, what)),
+        Position::Earliest | Position::Latest | Position::Time(_) => Ok(()),
+    }
+}
+
+fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
     let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
     // The largest integers of 32 bits mean "no end".
     let is_time =
         |length: i64| convert::SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
     match units.into_iter().find(|(_, length)| is_time(*length)) {
-        Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset) => Err(PyValueError::new_err(format!(
-            "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
+        Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset / 2) => {
+            Err(PyValueError::new_err(format!(
+                "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
              time, pass a datetime or numpy.datetime64({offset}, '{unit}')",
-            scan.topic()
-        ))),
+                scan.topic()
+            )))
+        }
         _ => Ok(()),
     }
 }
