@@ -85,12 +85,13 @@ TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: export STRANDLINE_RELEASED_BIN = $(RELEASED)/target/debug/strandline
 soak: export STRANDLINE_BIN = $(CURDIR)/$(BIN)/strandline
-soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete doc macos test-portable ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
+soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete ## run what is too long for CI: many seeds, a rolling upgrade, half an hour of churn
 	$(BIN)/python -m pytest -s tests/soak/test_churn.py & churn=$$!; trap 'kill -INT $$churn 2>/dev/null || :' EXIT; \
 	status=0; \
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py || status=1; \
 	$(PYTEST) -m '(soak or long) and not alone' --timeout 3000 --numprocesses $(JOBS) --dist loadfile || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
+	$(MAKE) --no-print-directory --keep-going doc macos test-portable || status=1; \
 	wait $$churn || status=1; \
 	$(PYTEST) -m 'long and alone' --timeout 3000 || status=1; \
 	exit $$status

@@ -200,7 +200,7 @@ def test_a_cordoned_broker_gets_no_new_replicas(trio: sl.Cluster) -> None:
     assert sorted(replicas(trio.create_topic("flights", partitions=8, replication_factor=2))) == [0, 2]
     with pytest.raises(errors.InvalidReplicationFactorError, match=r"besides \[1, 3\], which are cordoned"):
         trio.create_topic("wide", replication_factor=3)
-    with pytest.raises(errors.InvalidReplicaAssignmentError, match="broker 3, which is cordoned"):
+    with pytest.raises(errors.InvalidReplicaAssignmentError, match="broker 3 is cordoned"):
         admin.reassign({("flights", 0): [0, from_start]})
     run(trio, "uncordon", str(from_start))
     assert sorted(replicas(trio.create_topic("wide", replication_factor=3))) == [0, 2, from_start]

@@ -121,7 +121,7 @@ def test_names_that_would_become_one_are_reported(cluster: sl.Cluster, producer:
 
 
 def test_old_records_warn_if_the_retention_cannot_be_read(cluster: sl.Cluster, producer: sl.Producer) -> None:
-    cluster.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1)
+    cluster.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1)
     with pytest.warns(UserWarning, match="retention.ms of the topic could not be read"):
         producer.send("t", "v", timestamp=START).result()
 
