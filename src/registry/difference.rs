@@ -1,5 +1,7 @@
 //! A difference between two schemas because of which one cannot read what the other wrote, as a sentence with advice.
 
+use crate::sizes::clipped;
+
 /// The two schemas of a comparison. One of them is new, the other is a registered version.
 #[derive(Debug, Clone, Copy)]
 pub struct Roles<'a> {
@@ -38,9 +40,12 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Creates a difference from what differs and an advice.
+    /// Creates a difference from what differs and an advice. Long texts are shortened.
     pub fn new(code: &'static str, path: &str, problem: impl std::fmt::Display, advice: &str) -> Difference {
         let path = if path.is_empty() { "/" } else { path };
-        Difference { code, path: path.to_owned(), sentence: format!("{problem}: {advice}") }
+        let problem = problem.to_string();
+        let dots = if clipped(&problem).len() < problem.len() { "..." } else { "" };
+        let sentence = format!("{}{dots}: {}", clipped(&problem), clipped(advice));
+        Difference { code, path: clipped(path).to_owned(), sentence }
     }
 }

@@ -5,6 +5,7 @@
 //! | `avro`, `json`, `protobuf` | the languages: parsing, writing, compatibility |
 //! | `definition` | a schema as the registry stores it, and its identity |
 //! | `document` | JSON as a tree that keeps the digits of its numbers |
+//! | `sizes` | limits on the names in a schema |
 //! | `difference` | why one schema cannot read what another wrote |
 //! | `framing` | the id of a schema in a record: in front of the data, or in a header |
 //! | `subject`, `levels` | the names of subjects; compatibility levels and modes |
@@ -33,6 +34,7 @@ pub mod protobuf;
 mod read;
 mod records;
 pub mod routes;
+mod sizes;
 mod subject;
 mod write;
 

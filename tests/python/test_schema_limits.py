@@ -146,3 +146,35 @@ def test_groups_keep_their_place_among_messages(topic: Subject) -> None:
     file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(topic.latest("?format=serialized")["schema"]))
     assert [message.name for message in file.message_type] == ["A", "B", "C"]
     assert [message.name for message in file.message_type[0].nested_type] == ["First", "Second", "Third"]
+
+
+def test_long_names_are_refused(topic: Subject) -> None:
+    fixed = {f"f{n}": {"type": "fixed", "name": f"F{n}", "size": 1} for n in range(2000)}
+    long, fields = "a" * 300_000, "".join(f"M f{n} = {n + 1};" for n in range(100))
+    for kind, schema, problem in [
+        ("AVRO", record(f"{long}.R", **fixed), "more than 16 MiB"),
+        ("AVRO", {**record(f"{long}.R"), "aliases": list(fixed)}, "more than 16 MiB"),
+        ("AVRO", record("R", **{long: "int"}), "at most 1024"),
+        ("PROTOBUF", f"package {long};" + "".join(f"message {name} {{}}" for name in fixed), "more than 64 MiB"),
+        ("PROTOBUF", f'syntax = "proto3"; package a{".a" * 5000}; message M {{ {fields} }}', "more than 64 MiB"),
+        ("PROTOBUF", f"package {long}; message M {{}}", "at most 1024"),
+        ("JSON", {"properties": {long: {}}}, "at most 1024"),
+    ]:
+        assert problem in topic.post(schema, kind)["message"]
+
+
+def test_a_stored_schema_may_have_long_names(topic: Subject) -> None:
+    topic.ask("PUT", f"/mode/{topic.name}", mode="IMPORT")
+    topic.send(topic.register(record("a" * 5000 + ".Row", id="long"), id=95_000), b"\n")
+    assert topic.rows() == [{"id": 5}]
+
+
+def test_large_patterns_count_as_work(new: Callable[[], Subject]) -> None:
+    topic, usual = new(), new()
+    for subject, pattern, count in [(topic, "(a{999}){99}", 300), (usual, r"^\w{1,64}-", 20)]:
+        schema = {"type": "object", "patternProperties": {f"{pattern}{n}": {} for n in range(count)}}
+        subject.register(schema, "JSON")
+        response = subject.post({**schema, "properties": {f"p{n}": {} for n in range(count)}}, "JSON")
+        assert ("too complex to compare" in response.get("message", "")) == (subject is topic)
+    [(_, error)] = topic.producer.send_table(topic.topic, [{"x": 1}], value_format="json-schema").failed
+    assert "too complex to check" in str(error)

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::parse::MAX_DEPTH;
 use super::{AvroSchema, Field, Kind, TypeId};
+use crate::sizes::check_length;
 
 /// How many pairs of a type and a value are looked at for all defaults: unions of records could have any number of them.
 const MOST_STEPS: usize = 1_000_000;
@@ -21,6 +22,7 @@ impl AvroSchema {
         let mut left = MOST_STEPS;
         for known in &self.types[self.referenced..] {
             let Some(name) = known.kind.named().map(|named| &named.name) else { continue };
+            check_length(&name.to_string())?;
             check_name(&name.name, known.kind.word())?;
             for part in name.namespace.split('.').filter(|_| !name.namespace.is_empty()) {
                 check_name(part, "namespace")?;
@@ -95,6 +97,7 @@ impl AvroSchema {
 }
 
 fn check_name(name: &str, what: &str) -> Result<(), String> {
+    check_length(name)?;
     let is_first = |c: char| c.is_alphabetic() || c == '_';
     if name.chars().next().is_some_and(is_first) && name.chars().all(|c| is_first(c) || c.is_numeric()) {
         return Ok(());

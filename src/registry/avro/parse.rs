@@ -15,6 +15,9 @@ pub(super) const MAX_DEPTH: usize = 100;
 /// The largest size of a fixed type.
 const MAX_FIXED: u64 = 1 << 28;
 
+/// How many bytes the namespaces of all types, aliases and uses of a type may have together.
+const MOST_NAMESPACES: usize = 16 << 20;
+
 /// The attributes that have a meaning of their own, and so are no properties.
 const OF_TYPES: [&str; 10] =
     ["type", "name", "namespace", "doc", "fields", "items", "values", "symbols", "size", "aliases"];
@@ -37,7 +40,7 @@ impl AvroSchema {
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
-        let mut parser = Parser { types: Vec::new(), names: HashMap::new() };
+        let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MOST_NAMESPACES };
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;
         }
@@ -87,9 +90,28 @@ impl AvroSchema {
 struct Parser {
     types: Vec<Type>,
     names: HashMap<Name, TypeId>,
+    /// How many more bytes of namespaces may be copied.
+    left: usize,
 }
 
 impl Parser {
+    /// Splits a full name, or qualifies a simple one by `namespace`.
+    fn name(&mut self, name: &str, namespace: &str) -> Result<Name, String> {
+        let left = self.left.checked_sub(namespace.len());
+        self.left = left.ok_or("the full names of its types have more than 16 MiB together: use shorter namespaces")?;
+        Ok(Name::new(name, namespace))
+    }
+
+    fn named(&mut self, object: &Map<String, Value>, enclosing: &str) -> Result<Named, String> {
+        let word = object["type"].as_str().unwrap_or_default();
+        let name = text_of(object, "name").ok_or_else(|| format!("a type {word} has no \"name\""))?;
+        let namespace = text_of(object, "namespace");
+        let name = self.name(&name, namespace.as_deref().unwrap_or(enclosing))?;
+        let aliases = object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases"))?;
+        let aliases = aliases.iter().map(|alias| self.name(alias, &name.namespace)).collect::<Result<_, _>>()?;
+        Ok(Named { name, aliases, doc: text_of(object, "doc") })
+    }
+
     fn text(&mut self, text: &str) -> Result<TypeId, String> {
         let document = Document::parse(text.as_bytes()).or_else(|_| Document::parse(&strict_json(text)))?;
         self.schema(document.root(), "", 0)
@@ -117,7 +139,8 @@ impl Parser {
         if let Some(kind) = primitive(name) {
             return Ok(self.add(kind, properties));
         }
-        let known = self.names.get(&Name::new(name, namespace));
+        let full = self.name(name, namespace)?;
+        let known = self.names.get(&full);
         // A type without a namespace can be named from everywhere.
         let known = known.or_else(|| self.names.get(&Name::new(name, "")));
         known.copied().ok_or_else(|| {
@@ -169,13 +192,13 @@ impl Parser {
             }
             "record" | "error" => self.record(object, properties, namespace, depth),
             "enum" => {
-                let named = named(object, namespace)?;
+                let named = self.named(object, namespace)?;
                 let symbols = strings(inner("symbols")?, "symbols")?;
                 let default = object.get("default").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned));
                 self.define(Kind::Enum(Enum { named, symbols, default }), properties)
             }
             "fixed" => {
-                let named = named(object, namespace)?;
+                let named = self.named(object, namespace)?;
                 let size =
                     inner("size")?.as_u64().filter(|size| *size <= MAX_FIXED).and_then(|s| usize::try_from(s).ok());
                 let size = size.ok_or_else(|| format!("fixed {} has the size {}", named.name, object["size"]))?;
@@ -192,7 +215,7 @@ impl Parser {
         namespace: &str,
         depth: usize,
     ) -> Result<TypeId, String> {
-        let named = named(object, namespace)?;
+        let named = self.named(object, namespace)?;
         let (name, is_error) = (named.name.clone(), object["type"] == "error");
         // The fields may name the record, so it is defined before them.
         let id = self.define(Kind::Record(Record { named, fields: Vec::new(), is_error }), properties)?;
@@ -219,7 +242,7 @@ impl Parser {
         let Some(Value::String(name)) = object.get("name") else {
             return Err(format!("a field of record {record} has no \"name\""));
         };
-        let at = |problem: String| format!("field {name:?} of record {record}: {problem}");
+        let at = |problem: String| format!("field {name:?} of record {:.200}: {problem}", record.to_string());
         let kind = object.get("type").ok_or_else(|| at("it has no \"type\"".to_owned()))?;
         let order = object.get("order").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_ascii_lowercase));
         Ok(Field {
@@ -273,16 +296,6 @@ fn primitive(word: &str) -> Option<Kind> {
 
 fn text_of(object: &Map<String, Value>, key: &str) -> Option<String> {
     object.get(key).and_then(Value::as_str).map(str::to_owned)
-}
-
-fn named(object: &Map<String, Value>, enclosing: &str) -> Result<Named, String> {
-    let word = object["type"].as_str().unwrap_or_default();
-    let name = text_of(object, "name").ok_or_else(|| format!("a type {word} has no \"name\""))?;
-    let namespace = text_of(object, "namespace");
-    let name = Name::new(&name, namespace.as_deref().unwrap_or(enclosing));
-    let aliases = object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases"))?;
-    let aliases = aliases.iter().map(|alias| Name::new(alias, &name.namespace)).collect();
-    Ok(Named { name, aliases, doc: text_of(object, "doc") })
 }
 
 fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {

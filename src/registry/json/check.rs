@@ -1,8 +1,11 @@
 //! Whether a text is a JSON Schema: the keywords have values of their kind, and references exist.
 
+use std::fmt;
+
 use serde_json::Value;
 
 use super::{JsonSchema, Node};
+use crate::sizes::check_length;
 
 /// How deep schemas may contain each other.
 const MAX_DEPTH: usize = 100;
@@ -56,13 +59,25 @@ const KEYWORDS: &[(&str, Must)] = &[
     ("$ref", Must::Text),
 ];
 
+/// A place in a schema: the place around it, and its own name. It becomes text only for an error.
+struct Path<'a>(Option<&'a Path<'a>>, &'a dyn fmt::Display);
+
+impl fmt::Display for Path<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(outer) => write!(f, "{outer}/{}", self.1),
+            None => write!(f, "{}", self.1),
+        }
+    }
+}
+
 impl JsonSchema {
     /// Checks the schema itself; referenced ones were checked when they were registered.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.node(self.root(), "#", 0)
+        self.node(self.root(), &Path(None, &"#"), 0)
     }
 
-    fn node(&self, node: Node<'_>, path: &str, depth: usize) -> Result<(), String> {
+    fn node(&self, node: Node<'_>, path: &Path<'_>, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!("its parts are nested more than {MAX_DEPTH} deep"));
         }
@@ -71,7 +86,7 @@ impl JsonSchema {
             Value::Object(object) => object,
             other => return Err(format!("{path} is {other}: a schema is an object, true or false")),
         };
-        let inner = |value, path: String| self.node(Node { value, ..node }, &path, depth + 1);
+        let inner = |value, path: &Path<'_>| self.node(Node { value, ..node }, path, depth + 1);
         match object.get("type") {
             None => {}
             Some(Value::String(name)) if TYPES.contains(&name.as_str()) => {}
@@ -87,18 +102,19 @@ impl JsonSchema {
         }
         for (keyword, kind) in KEYWORDS {
             let Some(value) = object.get(*keyword) else { continue };
-            let path = format!("{path}/{keyword}");
+            let path = &Path(Some(path), keyword);
             match (kind, value) {
                 (Must::Schema, value) => inner(value, path)?,
                 (Must::Schemas, Value::Array(list)) | (Must::SchemaOrSchemas, Value::Array(list)) => {
                     for (index, value) in list.iter().enumerate() {
-                        inner(value, format!("{path}/{index}"))?;
+                        inner(value, &Path(Some(path), &index))?;
                     }
                 }
                 (Must::SchemaOrSchemas, value) => inner(value, path)?,
                 (Must::SchemasByName, Value::Object(schemas)) => {
                     for (name, value) in schemas {
-                        inner(value, format!("{path}/{name}"))?;
+                        check_length(name).map_err(|problem| format!("in {path}: {problem}"))?;
+                        inner(value, &Path(Some(path), name))?;
                     }
                 }
                 (kind, value) => {

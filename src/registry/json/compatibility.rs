@@ -18,8 +18,10 @@ use serde_json::{Map, Value};
 
 use super::limits::tightened;
 use super::parts::{Part, Plain, merged, parts};
+use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::difference::{Difference, Roles};
+use crate::sizes::clipped;
 
 /// How many pairs of parts are compared: choices in choices could have any number of them.
 const MOST_PAIRS: usize = 200_000;
@@ -28,10 +30,11 @@ const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &JsonSchema, writer: &JsonSchema, roles: Roles<'_>, is_lenient: bool) -> Vec<Difference> {
-    let mut check = Check { reader, writer, roles, is_lenient, comparing: HashSet::new(), left: MOST_PAIRS, depth: 0 };
+    let (comparing, patterns) = (HashSet::new(), Patterns::new(MOST_PAIRS));
+    let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MOST_PAIRS, depth: 0 };
     let mut found = check.nodes(reader.root(), writer.root(), "#");
     if check.left == 0 {
-        let advice = "use fewer choices within choices";
+        let advice = "use fewer choices within choices, and fewer and smaller patterns";
         found.push(Difference::new("COMBINED_TYPE_CHANGED", "#", "the schemas are too complex to compare", advice));
     }
     found
@@ -46,6 +49,7 @@ struct Check<'a> {
     is_lenient: bool,
     /// Pairs that are being compared, by their addresses: a schema may refer to itself.
     comparing: HashSet<(usize, usize)>,
+    patterns: Patterns<'a>,
     left: usize,
     depth: usize,
 }
@@ -91,7 +95,7 @@ impl<'a> Check<'a> {
             return Vec::new();
         }
         self.depth += 1;
-        let found = self.condition(part, written, path);
+        let found = self.condition(part, written, clipped(path));
         self.depth -= 1;
         found
     }
@@ -168,11 +172,12 @@ impl<'a> Check<'a> {
                 comparing: HashSet::new(),
                 roles: self.roles,
                 is_lenient: self.is_lenient,
+                patterns: std::mem::take(&mut self.patterns),
                 left: self.left,
                 depth: self.depth,
             };
             let is_excluded = turned.nodes(theirs, inner, path).is_empty();
-            self.left = turned.left;
+            (self.left, self.patterns) = (turned.left, turned.patterns);
             if is_excluded {
                 return Vec::new();
             }
@@ -262,6 +267,7 @@ impl<'a> Check<'a> {
     fn properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let (reader, writer) = (self.roles.reader(), self.roles.writer());
         let (known, written) = (object(ours, "properties"), object(theirs, "properties"));
+        self.spend(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
         let mut found = Vec::new();
         for (name, schema) in known.iter().flat_map(|(_, known)| known.iter()) {
             let path = format!("{path}/properties/{name}");
@@ -338,12 +344,9 @@ impl<'a> Check<'a> {
     /// Returns the schema of a property that is not listed: that of a pattern, or the one for all others.
     fn of_name(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
         let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
-            let mut fits = |pattern: &str| {
-                // Compiling a pattern takes as long as many pairs.
-                self.spend(100);
-                self.left > 0 && regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(name))
-            };
-            patterns.iter().find(|(pattern, _)| fits(pattern)).map(|(_, value)| Node { document, value })
+            // Without steps the result has no meaning, so the search ends.
+            let mut fits = |pattern| self.patterns.matches(pattern, name, &mut self.left).unwrap_or(self.left == 0);
+            patterns.iter().find(|&(pattern, _)| fits(pattern.as_str())).map(|(_, value)| Node { document, value })
         });
         Otherwise(matching.unwrap_or_else(|| others(plain)))
     }
@@ -359,8 +362,11 @@ impl<'a> Check<'a> {
         self.spend((needed.len() + given.len()) / 16);
         let given: HashSet<&str> = given.into_iter().collect();
         let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
+        let missing: Vec<&str> = missing.take(self.left).collect();
+        self.spend(missing.iter().map(|name| 1 + name.len() / 256).sum());
         let (reader, writer) = (self.roles.reader(), self.roles.writer());
         missing
+            .into_iter()
             .map(|name| {
                 let problem = format!("{reader} requires property {name:?}, and {writer} does not");
                 let path = format!("{path}/required/{name}");
@@ -376,6 +382,7 @@ impl<'a> Check<'a> {
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             let Some((document, ours)) = object(ours, keyword) else { continue };
             let written = object(theirs, keyword);
+            self.spend(ours.keys().map(|name| 1 + name.len() / 256).sum());
             for (name, value) in ours {
                 let path = format!("{path}/{keyword}/{name}");
                 let old = written.and_then(|(document, map)| Some(Node { document, value: map.get(name)? }));

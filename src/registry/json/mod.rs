@@ -98,13 +98,12 @@ impl JsonSchema {
 
     /// Returns the document with this name or `$id`. A relative name means the end of an `$id`.
     fn document(&self, name: &str) -> Option<usize> {
-        let id =
-            |document: &Value| document.get("$id").or(document.get("id")).and_then(Value::as_str).map(str::to_owned);
         let named = self.documents.iter().skip(1).position(|(known, _)| known == name).map(|index| index + 1);
         named.or_else(|| {
             self.documents.iter().position(|(_, document)| {
-                let id = id(document.root()).unwrap_or_default();
-                let id = id.trim_end_matches('#');
+                let id = document.root().get("$id").or(document.root().get("id")).and_then(Value::as_str);
+                let id = id.unwrap_or_default();
+                let id = id.strip_suffix('#').unwrap_or(id);
                 id == name || id.strip_suffix(name).is_some_and(|rest| rest.ends_with('/'))
             })
         })

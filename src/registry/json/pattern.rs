@@ -1,32 +1,99 @@
 //! The regular expressions of a schema. Matching takes linear time, so lookarounds work only at the beginning, as in
 //! `^(?!test)[a-z]+$`, and backreferences do not.
+//!
+//! A short pattern can become a large program, as `(a{999}){99}` does. So compiling and matching are counted by the size of
+//! the program, in steps of about a microsecond.
 
-use regex::Regex;
+use std::collections::HashMap;
 
-/// Expressions that a text must all match, or must not match.
+use regex::bytes::{Regex, RegexBuilder};
+
+/// The sizes of programs in bytes that are tried in turn, because the size of a compiled one is not available.
+const SIZES: [usize; 4] = [4 << 10, 64 << 10, 1 << 20, 10 << 20];
+
+/// The patterns that were compiled so far.
+#[derive(Debug, Default)]
+pub(super) struct Patterns<'a> {
+    /// By the pattern and whether it is for ASCII text; `None` for a syntax that is not known here.
+    known: HashMap<(&'a str, bool), Option<Vec<Part>>>,
+    /// How many more steps compiling may take.
+    left: usize,
+}
+
+/// An expression that a text must match, or must not match.
 #[derive(Debug)]
-pub(super) struct Pattern(Vec<(Regex, bool)>);
+struct Part {
+    regex: Regex,
+    size: usize,
+    must: bool,
+}
 
-impl Pattern {
-    /// Compiles a pattern; `None` for a syntax that is not known here.
-    pub(super) fn new(pattern: &str) -> Option<Pattern> {
-        if let Ok(whole) = Regex::new(pattern) {
-            return Some(Pattern(vec![(whole, true)]));
+impl<'a> Patterns<'a> {
+    /// Creates it with the number of steps that compiling may take in total.
+    pub(super) fn new(steps: usize) -> Patterns<'a> {
+        Patterns { known: HashMap::new(), left: steps }
+    }
+
+    /// Returns whether a text matches; `None` for a syntax that is not known here. The steps of matching are taken from
+    /// `left`. If there are too few for compiling or matching, `left` becomes 0, and the result has no meaning.
+    pub(super) fn matches(&mut self, pattern: &'a str, text: &str, left: &mut usize) -> Option<bool> {
+        *left = left.saturating_sub(1 + pattern.len() / 256);
+        if *left == 0 {
+            return None;
         }
-        let at_start = |part: &str| Regex::new(&format!("^(?:{part})")).ok();
+        let key = (pattern, text.is_ascii());
+        if !self.known.contains_key(&key) {
+            let parts = self.parts(pattern, key.1);
+            if self.left == 0 {
+                *left = 0;
+                return None;
+            }
+            self.known.insert(key, parts);
+        }
+        let parts = self.known.get(&key)?.as_ref()?;
+        let size: usize = parts.iter().map(|part| part.size).sum();
+        *left = left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
+        (*left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must))
+    }
+
+    fn parts(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
+        if let Some(whole) = self.part(pattern, is_ascii, true) {
+            return Some(vec![whole]);
+        }
+        let mut at_start = |part: &str, must| self.part(&format!("^(?:{part})"), is_ascii, must);
         let (mut rest, mut parts) = (pattern.strip_prefix('^')?, Vec::new());
         while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
             let end = outermost(inner, b')')?;
-            parts.push((at_start(&inner[..end])?, rest.starts_with("(?=")));
+            parts.push(at_start(&inner[..end], rest.starts_with("(?="))?);
             rest = &inner[end + 1..];
         }
         // Another alternative would not be subject to the lookaheads.
-        parts.push((at_start(rest).filter(|_| outermost(rest, b'|').is_none())?, true));
-        Some(Pattern(parts))
+        if parts.is_empty() || outermost(rest, b'|').is_some() {
+            return None;
+        }
+        parts.push(at_start(rest, true)?);
+        Some(parts)
     }
 
-    pub(super) fn matches(&self, text: &str) -> bool {
-        self.0.iter().all(|(part, must)| part.is_match(text) == *must)
+    /// Compiles an expression. Without Unicode's classes it is much smaller, and matches the same ASCII texts.
+    fn part(&mut self, pattern: &str, is_ascii: bool, must: bool) -> Option<Part> {
+        // With the flag `i`, each character of a class is looked up in Unicode's tables.
+        let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
+        for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
+            let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
+            for size in SIZES {
+                self.left = self.left.saturating_sub(parsing.saturating_add(50 + size / 128));
+                if self.left == 0 {
+                    return None;
+                }
+                match RegexBuilder::new(pattern).unicode(is_unicode).size_limit(size).build() {
+                    Ok(regex) => return Some(Part { regex, size, must }),
+                    Err(regex::Error::CompiledTooBig(_)) => {}
+                    Err(_) => break,
+                }
+            }
+        }
+        None
     }
 }
 

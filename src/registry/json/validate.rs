@@ -9,13 +9,15 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::pattern::Pattern;
+use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::document::{Document, Edits, address};
 
 /// How deep the check follows parts into each other, and how many of them it looks at for one value.
 const MAX_DEPTH: usize = 150;
 const MOST_STEPS: usize = 5_000_000;
+/// How many steps compiling the patterns may take for all values.
+const PATTERN_STEPS: usize = 500_000;
 
 /// The keywords that came after draft 7.
 const NEWER: [&str; 6] = [
@@ -55,8 +57,7 @@ impl JsonSchema {
 #[derive(Debug)]
 pub struct Validator<'a> {
     schema: &'a JsonSchema,
-    /// The patterns so far; `None` for a syntax that is not known here.
-    patterns: HashMap<&'a str, Option<Pattern>>,
+    patterns: Patterns<'a>,
     /// The keywords that the schema's draft lacks.
     ignored: &'static [&'static str],
     /// Whether evaluated items and fields must be collected.
@@ -74,7 +75,7 @@ impl<'a> Validator<'a> {
             draft if draft.contains("draft/20") => &["dependencies"],
             _ => &[],
         };
-        Validator { schema, patterns: HashMap::new(), ignored, collects: schema.mentions(&UNEVALUATED) }
+        Validator { schema, patterns: Patterns::new(PATTERN_STEPS), ignored, collects: schema.mentions(&UNEVALUATED) }
     }
 
     /// Checks a value in JSON against a part of the schema.
@@ -86,7 +87,7 @@ impl<'a> Validator<'a> {
         let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MOST_STEPS };
         let valid = run.node(node, document.root(), 0);
         if run.left == 0 {
-            return Err("the schema is too complex to check it".to_owned());
+            return Err("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned());
         }
         let Err(Broken { path, value, condition }) = valid else { return Ok(()) };
         let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
@@ -94,11 +95,6 @@ impl<'a> Validator<'a> {
         let value = document.text(value, false, &Edits::new());
         let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &Edits::new());
         Err(format!("{path}{value:.80} does not fit {keyword:?}: {wanted:.200}"))
-    }
-
-    fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
-        let compiled = self.patterns.entry(pattern).or_insert_with(|| Pattern::new(pattern));
-        compiled.as_ref().map(|pattern| pattern.matches(text))
     }
 }
 
@@ -148,6 +144,10 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         }
         self.left = self.left.saturating_sub(seen.len());
         Ok(seen)
+    }
+
+    fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
+        self.validator.patterns.matches(pattern, text, &mut self.left)
     }
 
     /// Returns a keyword of a schema, if its draft has that keyword.
@@ -250,11 +250,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "minimum" | "exclusiveMinimum" => order().is_none_or(Ordering::is_gt),
             "maximum" | "exclusiveMaximum" => order().is_none_or(Ordering::is_lt),
             "multipleOf" => numbers().and_then(|(own, step)| own.is_multiple_of(&step)).unwrap_or(true),
-            "pattern" => value
-                .as_str()
-                .zip(wanted.as_str())
-                .and_then(|(text, it)| self.validator.matches(it, text))
-                .unwrap_or(true),
+            "pattern" => {
+                value.as_str().zip(wanted.as_str()).and_then(|(text, it)| self.matches(it, text)).unwrap_or(true)
+            }
             "required" => has_all(value, wanted),
             "uniqueItems" if wanted == true => {
                 let mut texts = HashSet::new();
@@ -297,9 +295,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     ) -> Valid<'a, 'v, ()> {
         let patterns = node.value.get("patternProperties").and_then(Value::as_object);
         for (name, field) in fields {
+            if self.left == 0 {
+                break;
+            }
             let named = node.value.get("properties").and_then(|properties| properties.get(name));
-            let matching =
-                patterns.into_iter().flatten().filter(|(it, _)| self.validator.matches(it, name) == Some(true));
+            let matching = patterns.into_iter().flatten().filter(|(it, _)| self.matches(it, name) == Some(true));
             let mut schemas: Vec<&'a Value> = matching.map(|(_, schema)| schema).chain(named).collect();
             if schemas.is_empty() {
                 let others = || self.get(node, "unevaluatedProperties").filter(|_| !seen.contains(&address(field)));

@@ -7,6 +7,7 @@
 //! | [`text`] | from a file to its text |
 //! | [`descriptor`], `from_descriptor`, [`options`] | a file as `FileDescriptorProto`, in which some clients send and request it |
 //! | [`names`] | a file with its imports, and what its type names mean |
+//! | `sizes` | limits on the names in a file |
 //! | [`well_known`] | the files that every compiler includes |
 //! | [`compatibility`] | the rules for changes |
 //! | [`wire`] | the binary format |
@@ -18,6 +19,7 @@ mod from_descriptor;
 pub mod names;
 pub mod options;
 pub mod parse;
+mod sizes;
 pub mod text;
 pub mod tokens;
 pub mod well_known;

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use super::descriptor::entry_name;
 use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
 use super::options::{custom, feature};
+use super::sizes::MOST_NAMES;
 use super::well_known;
 
 /// How many files a schema may import, with their own imports.
@@ -54,6 +55,9 @@ impl ProtoSchema {
             let mut found = Vec::new();
             for import in missing {
                 let path = import.path.clone();
+                if found.iter().any(|(known, _)| *known == path) {
+                    continue;
+                }
                 let known = references.iter().find(|(name, _)| *name == path).map(|(_, text)| (*text).to_owned());
                 let text = known.or_else(|| well_known::text(&path)).ok_or_else(|| {
                     format!(
@@ -68,6 +72,10 @@ impl ProtoSchema {
                 return Err(format!("it imports more than {MOST_FILES} files"));
             }
             at += 1;
+        }
+        if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MOST_NAMES {
+            let advice = "use shorter names for packages and messages";
+            return Err(format!("the full names of its types and fields take more than 64 MiB together: {advice}"));
         }
         let written = files[0].1.clone();
         files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));
