@@ -219,6 +219,20 @@ impl Image {
         found.or_else(|| Some(DEFAULT_CONTEXT).filter(has_id))
     }
 
+    /// Returns the subjects with the name of `hint` in all contexts that have this id, if their schemas differ. A subject
+    /// outside the default context names its context, so it has none.
+    pub(super) fn rivals(&self, id: i32, hint: &Subject) -> Vec<String> {
+        let contexts = self.contexts.keys().filter(|_| hint.context == DEFAULT_CONTEXT);
+        let found = contexts.filter_map(|context| {
+            let subject = Subject { context: context.clone(), name: hint.name.clone() };
+            let (_, version) = self.versions(&subject).find(|(_, version)| version.id == id)?;
+            Some((format!(":{context}:{}", hint.name), &version.definition))
+        });
+        let found: Vec<_> = found.collect();
+        let differ = found.windows(2).any(|pair| pair[0].1.hash() != pair[1].1.hash());
+        found.into_iter().filter(|_| differ).map(|(subject, _)| subject).collect()
+    }
+
     /// Returns a schema with its id, parsed. An id means that of the default context, if it has one.
     ///
     /// # Errors
@@ -230,11 +244,15 @@ impl Image {
     /// Returns a schema like [`Image::schema`], from the context in which this subject has it.
     ///
     /// # Errors
-    /// The errors of [`Image::schema`].
+    /// The errors of [`Image::schema`]; 42201 if the subject has other schemas with this id in several contexts.
     pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<Parsed>), Problem> {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
             SchemaKey::Id(id) => {
+                let rivals = self.rivals(*id, &hint);
+                if !rivals.is_empty() {
+                    return Err(Problem::new(42201, ambiguous(*id, &rivals)));
+                }
                 let any =
                     || self.contexts.keys().map(String::as_str).find(|context| self.by_id(context, *id).is_some());
                 self.context_of(*id, &hint).or_else(any).map(|context| (context, *id))
@@ -251,7 +269,8 @@ impl Image {
     pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<Parsed>), Problem>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live(&subject).next_back()?;
-        Some(self.schema_of(&SchemaKey::Id(version.id), &subject.to_string()))
+        let parsed = self.parsed(&version.definition, &subject).map(|parsed| (version.id, parsed));
+        Some(parsed.map_err(|problem| Problem::new(42201, format!("schema {}: {problem}", version.id))))
     }
 
     /// Returns the parsed schema of a definition in this subject.
@@ -300,6 +319,18 @@ impl Image {
         }
         Ok(found)
     }
+}
+
+/// The field of a response with the subjects of [`Image::rivals`].
+pub(super) const RIVALS: &str = "ambiguousSubjects";
+
+/// Returns the error for an id that means other schemas in these subjects.
+pub(super) fn ambiguous(id: i32, subjects: &[String]) -> String {
+    let advice = "add /contexts/.NAME to the address of the registry, or delete the wrong subject permanently";
+    format!(
+        "schema {id} is ambiguous: the subjects {} have different schemas with this id: {advice}",
+        subjects.join(" and ")
+    )
 }
 
 /// Returns the version that a reference in a schema of `parent` means.

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::definition::{Definition, Parsed, SchemaType};
 use super::difference::{Difference, Roles};
-use super::image::{Image, Version, referred};
+use super::image::{Image, RIVALS, Version, referred};
 use super::levels::Level;
 use super::problem::Problem;
 use super::routes::{Hint, Listing, Number, Operation, Page, Posted, Shown};
@@ -102,6 +102,11 @@ impl Image {
                     }
                 }
                 definition.describe(&mut answer);
+                // Other clients get the schema that Confluent's registry would return, and ignore this field.
+                let rivals = self.rivals(*id, &hint.subject);
+                if !rivals.is_empty() {
+                    answer.insert(RIVALS.to_owned(), rivals.into());
+                }
                 if hint.with_max_id {
                     answer.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
                 }

@@ -19,6 +19,7 @@ use strandline_common::transport::SharedTransport;
 
 use super::definition::{Definition, Parsed, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
+use super::image::{RIVALS, ambiguous};
 use super::percent;
 use super::subject::{DEFAULT_CONTEXT, Subject};
 use settings::Settings;
@@ -143,8 +144,14 @@ impl RegistryClient {
     /// Returns the schema with this id, from the context in which this subject has it. The subject need not exist.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// [`RegistryError`], also if the subject has other schemas with this id in several contexts.
     pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<Registered> {
+        self.requested(key, subject, false).await
+    }
+
+    /// Returns a schema like [`RegistryClient::schema_of`]. If the id is that of a version of the subject, as `is_version`
+    /// says, it is not ambiguous.
+    async fn requested(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<Registered> {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
@@ -160,8 +167,16 @@ impl RegistryClient {
             }
         };
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
+        let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
+        let rivals = answer[RIVALS].as_array().filter(|_| !names_context).into_iter().flatten();
+        let rivals: Vec<String> = rivals.filter_map(Value::as_str).map(str::to_owned).collect();
+        if !rivals.is_empty() && !is_version {
+            return Err(RegistryError::Schema(ambiguous(id, &rivals)));
+        }
         let registered = Registered { id, parsed: self.parse(id, &answer, key).await?.parsed };
-        self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
+        if rivals.is_empty() {
+            self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
+        }
         Ok(registered)
     }
 
@@ -173,7 +188,7 @@ impl RegistryClient {
         let mut versions = Vec::new();
         for number in self.version_numbers(subject).await? {
             let (id, _) = self.version(subject, number).await?;
-            versions.push(self.schema_of(&SchemaKey::Id(id), subject).await?);
+            versions.push(self.requested(&SchemaKey::Id(id), subject, true).await?);
         }
         Ok(versions)
     }
@@ -237,7 +252,7 @@ impl RegistryClient {
     /// [`RegistryError`]
     pub async fn latest(&self, subject: &str) -> Result<Option<Registered>> {
         let Some((id, _)) = self.latest_answer(subject).await? else { return Ok(None) };
-        self.schema_of(&SchemaKey::Id(id), subject).await.map(Some)
+        self.requested(&SchemaKey::Id(id), subject, true).await.map(Some)
     }
 
     /// Returns the latest version of a subject, from which a new one can be made; `None` if there is none.
