@@ -292,3 +292,46 @@ def test_a_column_called_op_is_not_the_operation(topic: Subject, in_avro: bool) 
         (None, "t", 1970),
     ]
     assert topic.rows("debezium", columns=["op"]) == [{"op": "own"}, {"op": None}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "number", "text"),
+    [
+        (logical("long", "timestamp-millis"), 2**63 - 1, "292278994-08-17T07:12:55.807Z"),
+        (logical("long", "local-timestamp-micros"), 2**63 - 1, "294247-01-10T04:00:54.775807"),
+        (logical("int", "date"), 2**31 - 1, "5881580-07-11"),
+    ],
+)
+def test_a_time_that_polars_lacks_is_text(topic: Subject, kind: Any, number: int, text: str) -> None:
+    topic.send_avro(record("Row", x=kind), {"x": number})
+    assert topic.scan().to_polars()["x"].to_list() == [text] == [topic.messages()[0].decode()["x"]]
+
+
+def test_a_year_that_python_lacks_is_text_only_in_a_message(topic: Subject) -> None:
+    topic.send_avro(record("Row", x=logical("long", "timestamp-millis")), {"x": 253402300800_000})
+    assert topic.scan().to_polars()["x"].dt.year().to_list() == [10_000]
+    assert topic.messages()[0].decode() == {"x": "10000-01-01T00:00:00.000Z"}
+
+
+@pytest.mark.parametrize("in_avro", [False, True])
+def test_the_time_of_a_change_may_be_any_number(topic: Subject, in_avro: bool) -> None:
+    one = change({"id": 1}, source={"ts_ms": 2**63 - 1})
+    if in_avro:
+        row, source = record("Row", id="int"), record("Source", ts_ms="long")
+        topic.send_avro(record("Envelope", after=row, op="string", source=source), one)
+    else:
+        topic.send_json(one)
+    [text] = topic.scan("debezium").to_polars()["source_time"].to_list()
+    assert text == ("292278994-08-17T07:12:55.807Z" if in_avro else str(2**63 - 1))
+
+
+def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
+    one, other = (f".{topic.topic}{name}" for name in "ab")
+    topic.register(record("Row", celsius="int"), subject=f":{one}:{topic.name}")
+    topic.send(topic.register(record("Row", cents="int"), subject=f":{other}:{topic.name}"), b"\n")
+    for read in (topic.rows, topic.messages()[0].decode):
+        with pytest.raises(sl.KafkaError, match=f":{one}:{topic.name} and :{other}:{topic.name}"):
+            read()
+    url = f"{topic.cluster.schema_registry_url}/contexts/{other}"
+    with sl.connect(topic.cluster.bootstrap_servers, schema_registry=url) as client:
+        assert client.topic(topic.topic).scan(value="schema").to_polars()["cents"].to_list() == [5]

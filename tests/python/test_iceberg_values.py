@@ -67,6 +67,12 @@ def test_one_value_of_another_type_moves_no_others(new: New) -> None:
     ]
 
 
+def test_a_fraction_that_no_double_holds_keeps_its_digits(new: New) -> None:
+    long = ["1.000000000000000001", "1234.123456789012345678", "1.000000000000000001e5"]
+    found = rows(new(), [f'{{"x":{number}}}'.encode() for number in [*long, "0.10000000000000001"]])
+    assert [plain(row) for row in found] == [*({"x_json": number} for number in long), {"x": 0.1}]
+
+
 def test_the_first_integers_and_fractions_share_a_column(new: New) -> None:
     assert rows(new(), [{"price": 2}, {"price": 2.5}], [{"price": 3}]) == [
         {"price": 2.0},

@@ -223,3 +223,52 @@ def test_a_schema_may_be_as_deep_as_its_limit(topic: Subject) -> None:
     topic.send(topic.register(schema), b"\2")
     assert len(topic.rows()) == 1
     assert "nested more than 100 deep" in topic.post(f'{{"type": "array", "items": {schema}}}')["message"]
+
+
+@pytest.mark.parametrize("other", [with_x({"type": "array", "items": {"type": "string"}}), {"type": "object"}])
+def test_text_is_not_the_bytes_of_another_version(topic: Subject, other: Any) -> None:
+    raw = with_x({"type": "array", "items": {"type": "string", "strandline.type": "bytes"}})
+    topic.send(topic.register(raw, "JSON"), *[b'{"x":["01"]}'] * 400)
+    # This record is outside the sample.
+    topic.send(topic.register(other, "JSON", f"other-{topic.name}"), b'{"x":["cafe"]}')
+    topic.send(topic.register(raw, "JSON"), *[b'{"x":["01"]}'] * 1700)
+    assert topic.rows()[399:401] == [{"x": ["01"]}, {"x": ["cafe"]}]
+
+
+@pytest.mark.parametrize("has_schema", [False, True])
+def test_text_is_not_the_bytes_of_another_change(topic: Subject, has_schema: bool) -> None:
+    def change(kind: str, x: str) -> dict[str, Any]:
+        row = {"field": "after", "type": "struct", "fields": [{"field": "x", "type": kind}]}
+        return {"schema": {"type": "struct", "fields": [row]}, "payload": {"after": {"x": x}, "op": "c"}}
+
+    text = change("string", "cafe")
+    topic.send_json(change("bytes", "AQ=="), text if has_schema else text["payload"])
+    assert [row["x"] for row in topic.rows("debezium")] == ["01", "cafe"]
+
+
+def test_strings_decimals_and_bytes_are_text_in_any_order(topic: Subject) -> None:
+    price = logical("bytes", "decimal", precision=5, scale=2)
+    for kind, value in [("string", "hi"), (price, Decimal("1.50")), ("bytes", b"\x12")]:
+        topic.send_avro(record("Row", x=kind), {"x": value})
+    assert [row["x"] for row in topic.rows()] == ["hi", "1.50", "12"]
+
+
+def test_a_number_among_times_of_several_units_is_text(topic: Subject) -> None:
+    for kind in ("long", logical("long", "timestamp-millis"), logical("long", "timestamp-micros")):
+        topic.send_avro(record("Row", x=kind), {"x": 1000})
+    assert [row["x"] for row in topic.rows()] == ["1000", "1970-01-01T00:00:01.000Z", "1970-01-01T00:00:00.001Z"]
+
+
+def test_the_numbers_of_a_value_keep_their_digits(topic: Subject) -> None:
+    price = {"type": "number", "strandline.type": "decimal(20,2)"}
+    number = topic.register(
+        {"properties": {"x": {"type": "number"}, "prices": {"type": "array", "items": price}}}, "JSON"
+    )
+    topic.send(number, b'{"x":0.1,"prices":[0.10]}', b'{"x":1.000000000000000001}')
+    assert [row["x"] for row in topic.rows()] == ["0.1", "1.000000000000000001"]
+    topic.send(number, b'{"x":1e400}')
+    assert [message.decode() for message in topic.messages()] == [
+        {"x": 0.1, "prices": [Decimal("0.10")]},
+        {"x": Decimal("1.000000000000000001")},
+        {"x": Decimal("1e400")},
+    ]

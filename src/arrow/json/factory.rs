@@ -20,6 +20,7 @@ use super::number::{self, Parts};
 use super::object::{Objects, Watch};
 use super::{cells, cells::Numbers};
 use crate::modes::Inferred;
+use crate::schema_values::types::range_of;
 
 type Made = Result<Option<Box<dyn ArrayDecoder>>, ArrowError>;
 
@@ -28,6 +29,8 @@ type Made = Result<Option<Box<dyn ArrayDecoder>>, ArrowError>;
 pub(super) enum Purpose {
     /// For columns; the field says where their types come from.
     Columns(Inferred),
+    /// The same for values with a schema: no fraction is rounded, and times are within [`range_of`].
+    Exact(Inferred),
     /// To infer their types.
     Kinds(Arc<Mutex<Kind>>),
 }
@@ -42,13 +45,15 @@ pub(super) struct Factory {
 impl DecoderFactory for Factory {
     fn make_default_decoder(&self, context: &DecoderContext, field: &FieldRef, nullable: bool) -> Made {
         let inferred = match &self.purpose {
-            Purpose::Columns(inferred) => *inferred,
+            Purpose::Columns(inferred) | Purpose::Exact(inferred) => *inferred,
             Purpose::Kinds(kind) => return Ok(Some(Box::new(Watch(kind.clone())))),
         };
         let (notes, known) = (self.notes.clone(), field.data_type());
         let data_type = known.clone();
         // If the type of a column was inferred, a string is not accepted as a number, because it could not be restored.
         let strict = inferred != Inferred::No;
+        let is_exact = matches!(self.purpose, Purpose::Exact(_));
+        let range = if is_exact { range_of(known) } else { i64::MIN..=i64::MAX };
         macro_rules! integers {
             ($kind:ty, $data_type:expr) => {
                 self.numbers::<$kind>(
@@ -59,15 +64,18 @@ impl DecoderFactory for Factory {
             };
         }
         macro_rules! times {
-            ($kind:ty, $read:expr) => {
-                self.numbers::<$kind>(&data_type, |text| number::integer(text)?.try_into().ok(), $read)
-            };
+            ($kind:ty, $read:expr) => {{
+                let (first, last) = (i128::from(*range.start()), i128::from(*range.end()));
+                let within = move |text: &str| number::integer(text).filter(|it| (first..=last).contains(it));
+                self.numbers::<$kind>(&data_type, move |text| within(text)?.try_into().ok(), $read)
+            }};
         }
         let utc: Tz = "+00:00".parse()?;
         let made: Box<dyn ArrayDecoder> = downcast_integer! {
             *known => (integers, known),
             DataType::Null => Box::new(cells::Nulls(notes)),
             DataType::Boolean => Box::new(cells::Booleans(notes)),
+            DataType::Float64 if is_exact => self.numbers::<Float64Type>(&data_type, number::exact, |_| None),
             DataType::Float64 if strict => self.numbers::<Float64Type>(&data_type, number::double, |_| None),
             DataType::Float64 => self.numbers::<Float64Type>(&data_type, number::nearest, float_of_text),
             DataType::Float32 => self.numbers::<Float32Type>(

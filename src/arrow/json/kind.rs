@@ -242,7 +242,7 @@ pub fn number_of(text: &[u8]) -> Option<Number> {
     }
     let text = str::from_utf8(text).ok()?;
     let seen = of_number(text);
-    Some(match (seen & (INTEGER | UNSIGNED | NO_DOUBLE), number::double(text)) {
+    Some(match (seen & (INTEGER | UNSIGNED | NO_DOUBLE), number::exact(text)) {
         (INTEGER, _) => Number::Small,
         (own, _) if own == INTEGER | NO_DOUBLE => Number::Long,
         (own, _) if own & INTEGER != 0 => Number::Unsigned,

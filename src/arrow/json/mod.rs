@@ -150,9 +150,15 @@ impl JsonBuilder {
         JsonBuilder::with_purpose(schema, Purpose::Columns(inferred))
     }
 
+    /// Creates such a builder for values with a schema.
+    pub(super) fn exact(schema: SchemaRef, inferred: Inferred) -> JsonBuilder {
+        JsonBuilder::with_purpose(schema, Purpose::Exact(inferred))
+    }
+
     fn with_purpose(schema: SchemaRef, purpose: Purpose) -> JsonBuilder {
         let plain = match purpose {
             Purpose::Columns(inferred) => Plain::new(&schema, inferred),
+            Purpose::Exact(inferred) => Plain::new(&schema, inferred).map(Plain::exact),
             Purpose::Kinds(_) => None,
         };
         JsonBuilder {

@@ -157,6 +157,25 @@ pub(super) fn double(text: &str) -> Option<f64> {
     exact.then_some(value)
 }
 
+/// Returns a double like [`double`], unless digits are lost. Programs print doubles with up to 17 digits, so a longer number
+/// must have the digits of its double.
+#[inline]
+pub(super) fn exact(text: &str) -> Option<f64> {
+    let value = double(text)?;
+    if text.len() <= 17 {
+        return Some(value);
+    }
+    let mantissa = text.bytes().take_while(|byte| !matches!(byte, b'e' | b'E')).filter(u8::is_ascii_digit);
+    if mantissa.skip_while(|digit| *digit == b'0').count() <= 17 {
+        return Some(value);
+    }
+    let parts = Parts::of(text)?;
+    // The longest double has 767 digits.
+    let is_printed =
+        |count: usize| count < 800 && Parts::of(&format!("{value:.*e}", count - 1)).as_ref() == Some(&parts);
+    (parts.digits.len() <= 17 || is_printed(parts.digits.len())).then_some(value)
+}
+
 /// Returns the double nearest to `text`; an integer must be exact.
 #[inline]
 pub(super) fn nearest(text: &str) -> Option<f64> {

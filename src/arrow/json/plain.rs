@@ -160,6 +160,11 @@ impl Plain {
         })
     }
 
+    /// Returns the same decoder for values with a schema, whose fractions are not rounded.
+    pub(super) fn exact(self) -> Plain {
+        Plain { double: number::exact, ..self }
+    }
+
     /// Returns the size of the values so far.
     pub(super) fn size(&self) -> usize {
         self.size

@@ -16,8 +16,9 @@ use super::catalog::{Form, ValueSchemas};
 use super::cells::Cells;
 use super::connect::Changes;
 use super::decoded::NO_MESSAGE;
+use super::logical::Logical;
 use super::plan::{AsJson, Read};
-use super::types::{MAX_DIGITS, widened, wider, with_children};
+use super::types::{MAX_DIGITS, per_second, widened, wider, with_children};
 use super::{SchemaBuilder, columns, infer, new_cells};
 use crate::ScanError;
 use crate::modes::Inferred;
@@ -51,6 +52,22 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
             kind => wider(kind),
         });
     }
+}
+
+/// Returns the type that a scan has for whole values of a JSON Schema; null for another language.
+pub fn json_type(schema: &Parsed) -> DataType {
+    if let Parsed::Json(schema) = schema { super::json::column_type(schema) } else { DataType::Null }
+}
+
+/// Returns a date or a timestamp as text if it is outside the years 1 to 9999, which Python's types have.
+pub fn distant_time(kind: &DataType, number: i64) -> Option<String> {
+    let (logical, per_day) = match kind {
+        DataType::Date32 => (Logical::Date, 1),
+        DataType::Timestamp(unit, zone) => (Logical::Timestamp(*unit, zone.is_some()), 86_400 * per_second(*unit)),
+        _ => return None,
+    };
+    let is_near = (-719_162..=2_932_896).contains(&number.div_euclid(per_day));
+    if is_near { None } else { logical.shown(number).ok() }
 }
 
 /// The values of some rows of a record batch.

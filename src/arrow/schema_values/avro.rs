@@ -130,6 +130,11 @@ impl<'a, 's> Input<'a, 's> {
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
                 _ => return self.overflow(cells),
             },
+            (Read::Within(range), store) => match (self.long()?, store) {
+                (number, Store::I64(values)) if range.contains(&number) => values.push(number),
+                (number, Store::I32(values)) if range.contains(&number) => values.push(number as i32),
+                _ => return self.overflow(cells),
+            },
             (Read::Scaled { times, by, range }, store) => {
                 let number = self.long()?;
                 let scaled = (number / by).checked_mul(*times).filter(|it| number % by == 0 && range.contains(it));

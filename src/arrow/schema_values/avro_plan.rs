@@ -11,7 +11,7 @@ use super::avro_types::{BRANCH, branch_names, branches};
 use super::cells::{Cells, Store};
 use super::decoded::{Decoded, MISFIT, VALUE};
 use super::logical::Logical;
-use super::types::{by_name, per_second};
+use super::types::{by_name, per_second, range_of};
 
 /// How a value of a writer becomes a cell.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(super) enum Read {
     Boolean,
     /// An int or a long.
     Integer,
+    /// A date or a timestamp in the unit of its column, with the range of that.
+    Within(RangeInclusive<i64>),
     /// A time in another unit, or with a range that its column has.
     Scaled {
         times: i64,
@@ -189,9 +191,12 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     };
     let day = |unit| 0..=86_400 * per_second(unit) - 1;
     match (logical, &kind) {
-        (Some(Logical::Date), DataType::Date32) => return Ok(Read::Integer),
+        (Some(Logical::Date), DataType::Date32) => return Ok(Read::Within(range_of(&kind))),
+        (None, DataType::Date32) if known.kind == Kind::Int => return Ok(Read::Within(range_of(&kind))),
+        (None, DataType::Timestamp(..)) if is_integer => return Ok(Read::Within(range_of(&kind))),
         (Some(Logical::Timestamp(own, is_utc)), DataType::Timestamp(unit, zone)) if is_utc == zone.is_some() => {
-            return if own == *unit { Ok(Read::Integer) } else { scaled(own, *unit, i64::MIN..=i64::MAX) };
+            let range = range_of(&kind);
+            return if own == *unit { Ok(Read::Within(range)) } else { scaled(own, *unit, range) };
         }
         (Some(Logical::Time(own)), DataType::Time32(unit) | DataType::Time64(unit)) => {
             return scaled(own, *unit, day(*unit));

@@ -142,7 +142,20 @@ fn without_union(types: &[Of<'_>], around: &mut Records) -> DataType {
             DataType::Struct(grouped(fields).iter().map(|(name, types)| field(name, kind_of(types, around))).collect())
         }));
     }
-    kinds.into_iter().reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Null)
+    let kind = kinds.iter().fold(DataType::Null, |one, other| joined(&one, other));
+    let is_run = |(schema, id): &Of<'_>| {
+        let known = schema.get(*id);
+        matches!(known.kind, Kind::String | Kind::Bytes | Kind::Fixed(_)) && Logical::of_avro(known).is_none()
+    };
+    // Bytes hold only strings and bytes. Among times of several units, the unit of a plain number is not known.
+    let is_unclear = match &kind {
+        DataType::Binary => !types.iter().all(is_run),
+        kind if kind.is_temporal() => {
+            kinds.iter().any(DataType::is_integer) && kinds.iter().any(|own| own.is_temporal() && own != kind)
+        }
+        _ => false,
+    };
+    if is_unclear { DataType::Utf8 } else { kind }
 }
 
 fn plain(kind: &Kind) -> DataType {

@@ -13,8 +13,9 @@ const MOST: usize = 256 << 20;
 pub(super) const STEP: usize = 16;
 
 /// The reason for a value that needs a wider type than its column has.
-pub(super) const OVERFLOW: &str = "a number or a time is too large or too fine for the type of its column, which was \
-                                   inferred from other records: to_pyarrow, to_polars and to_pandas choose a wider one";
+pub(super) const OVERFLOW: &str = "a number or a time is too large or too fine for the type of its column, or a text is \
+                                   among bytes. The type was inferred from other records: to_pyarrow, to_polars and \
+                                   to_pandas choose a wider one";
 
 /// The costs of the value that is being read.
 #[derive(Debug)]

@@ -237,11 +237,19 @@ pub(super) struct Changes {
     /// The last schema beside a payload, and the type of its rows.
     schema: Vec<u8>,
     pub(super) row: Arc<Connect>,
+    /// The columns of that type, and whether the last change had a schema beside its payload.
+    columns: Fields,
+    had_schema: bool,
 }
 
 impl Changes {
     pub(super) fn new(own: [Option<String>; 2]) -> Changes {
         Changes { own, ..Changes::default() }
+    }
+
+    /// Returns the columns that the schema beside the payload of the last change declares.
+    pub(super) fn declared(&self) -> Option<&Fields> {
+        self.had_schema.then_some(&self.columns)
     }
 
     /// Returns a change as one object: the row with the additional columns; `None` for a tombstone. `row` is the type of
@@ -251,6 +259,7 @@ impl Changes {
     /// It is something else than a change.
     pub(super) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
         let json = crate::json::data(json).trim_ascii();
+        self.had_schema = false;
         if json == b"null" {
             return Ok(None);
         }
@@ -260,7 +269,9 @@ impl Changes {
             if let Some(schema) = raw::get(&change, "schema") {
                 if schema != self.schema {
                     (self.row, self.schema) = (Arc::new(Connect::of_envelope(schema)?), schema.to_vec());
+                    self.columns = self.row.columns();
                 }
+                self.had_schema = true;
                 row = &self.row;
             }
             let Some(payload) = raw::get(&change, "payload") else { return Ok(None) };

@@ -17,9 +17,11 @@ use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 
 use super::avro_plan::{self, Targets};
 use super::avro_types::branches;
+use super::budget::OVERFLOW;
 use super::cells::{Cells, Store};
 use super::decoded::Decoded;
-use super::types::{joined_fields, marked};
+use super::logical::Logical;
+use super::types::{joined_fields, marked, range_of};
 use super::{avro, protobuf, protobuf_plan};
 
 pub(super) const OPERATION: &str = "op";
@@ -88,12 +90,20 @@ impl Own {
             }
         }
         if let Some(index) = self.time {
-            match (time, &mut cells[index].store) {
-                (Some(time), Store::I64(values)) => {
+            let (range, cells) = (range_of(cells[index].kind()), &mut cells[index]);
+            match (time, &mut cells.store) {
+                (None, _) => cells.push_null(),
+                (Some(time), Store::I64(values)) if range.contains(&time) => {
                     values.push(time);
-                    cells[index].done();
+                    cells.done();
                 }
-                _ => cells[index].push_null(),
+                (Some(time), Store::Text(_)) => {
+                    cells.push_bytes(Logical::Timestamp(TimeUnit::Millisecond, true).shown(time)?.as_bytes())?;
+                }
+                _ => {
+                    cells.overflow();
+                    return Err(OVERFLOW);
+                }
             }
         }
         Ok(())

@@ -10,7 +10,7 @@
 //! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
 //! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
 //! | `avro`, `protobuf`, `protobuf_fields`, `budget` | from values to cells, and what a value may cost |
-//! | `json_values` | strings and values of any type under a JSON Schema |
+//! | `json_values`, `json_bytes` | strings and values of any type under a JSON Schema |
 //! | `json_text`, `avro_json`, `protobuf_json`, `texts` | values as JSON |
 //! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
 //! | `cells` | the columns while they grow |
@@ -34,6 +34,7 @@ mod debezium;
 mod decoded;
 mod infer;
 mod json;
+mod json_bytes;
 mod json_text;
 mod json_values;
 mod logical;
@@ -75,6 +76,7 @@ use self::catalog::{Form, ValueSchemas};
 use self::cells::Cells;
 use self::connect::Changes;
 use self::debezium::Own;
+use self::json_bytes::ByteColumns;
 use self::plan::{AsJson, Read};
 use self::types::Path;
 use super::json::{JsonBuilder, Misfit, Reason, count, is_integer, is_number};
@@ -153,6 +155,7 @@ pub(super) struct SchemaBuilder {
     width: usize,
     grown: usize,
     changes: Changes,
+    byte_columns: ByteColumns,
     overflows: HashSet<Path>,
     bad: Vec<BadValue>,
     left_out: BTreeMap<String, u64>,
@@ -174,6 +177,8 @@ struct Plan {
     indexes: Vec<u8>,
     schema: Arc<Parsed>,
     read: Result<Read, String>,
+    /// The fields that the schema declares, if its values are JSON and a column has bytes.
+    declared: Fields,
     /// The fields without a column.
     left_out: Vec<String>,
     rows: u64,
@@ -187,6 +192,7 @@ impl SchemaBuilder {
             width: cells.iter().map(Cells::width).sum(),
             grown: 0,
             changes: Changes::new(Own::of(wanted.fields()).names(wanted.fields())),
+            byte_columns: ByteColumns::of(wanted.fields()),
             overflows: HashSet::new(),
             schemas: schemas.clone(),
             wanted,
@@ -254,7 +260,7 @@ impl SchemaBuilder {
             // The usual JSON of Debezium has no schema in a registry.
             Err(_) if form == Form::Debezium => {
                 let change = self.changes.flattened(value, None)?;
-                return self.read_json(change.as_deref());
+                return self.read_json(change.as_deref(), None);
             }
             Err(reason) => return Err(reason.to_owned()),
         };
@@ -275,13 +281,14 @@ impl SchemaBuilder {
         if let Read::Json(how) = read {
             if let (AsJson::Value(preparer), Part::Json(json)) = (how, &mut self.part)
                 && preparer.keeps_plain()
+                && self.byte_columns.is_empty()
                 && json.push_plain(framed.data)
             {
                 self.rows += 1;
                 return Ok(());
             }
             let object = how.object(&plan.schema, framed, &mut self.changes)?;
-            return self.read_json(object.as_deref());
+            return self.read_json(object.as_deref(), Some(index));
         }
         if matches!(self.part, Part::Json(_)) {
             self.turn(false).map_err(|error| error.to_string())?;
@@ -315,8 +322,13 @@ impl SchemaBuilder {
         Ok((indexes == plan.indexes).then_some((last, data)))
     }
 
-    /// Adds an object in JSON, or a row of nulls.
-    fn read_json(&mut self, object: Option<&[u8]>) -> Result<(), String> {
+    /// Adds an object in JSON, or a row of nulls. `plan` is the index of its schema, if a registry has one.
+    fn read_json(&mut self, object: Option<&[u8]>, plan: Option<usize>) -> Result<(), String> {
+        if let Some(object) = object.filter(|_| !self.byte_columns.is_empty()) {
+            let beside = self.changes.declared().cloned();
+            let own = plan.map(|index| self.plans[index].declared.clone()).filter(|own| !own.is_empty()).or(beside);
+            self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
+        }
         if matches!(self.part, Part::Cells(_)) {
             self.turn(true).map_err(|error| error.to_string())?;
         }
@@ -363,7 +375,12 @@ impl SchemaBuilder {
         cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
         left_out.sort_unstable();
         left_out.dedup();
+        let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
         self.plans.push(Plan {
+            declared: needs_fields
+                .then(|| columns::columns(&schema.parsed, indexes, form))
+                .flatten()
+                .unwrap_or_default(),
             key,
             indexes: indexes.to_vec(),
             schema: schema.parsed.clone(),
@@ -383,7 +400,10 @@ impl SchemaBuilder {
                     let kind = types::of_json(field.data_type());
                     field.as_ref().clone().with_data_type(kind)
                 });
-                Part::Json(Box::new(JsonBuilder::new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), self.inferred)))
+                Part::Json(Box::new(JsonBuilder::exact(
+                    Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+                    self.inferred,
+                )))
             }
             false => Part::Cells(new_cells(self.wanted.fields())),
         };

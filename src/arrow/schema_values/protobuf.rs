@@ -175,9 +175,9 @@ impl<'s> Input<'s> {
                 cells.done_run();
                 return Ok(());
             }
-            (Read::Time(unit), Value::Bytes(bytes), Store::I64(values)) => match in_unit(bytes, *unit)? {
-                Some(number) => values.push(number),
-                None => return self.overflow(cells),
+            (Read::Time(unit, range), Value::Bytes(bytes), Store::I64(values)) => match in_unit(bytes, *unit)? {
+                Some(number) if range.contains(&number) => values.push(number),
+                _ => return self.overflow(cells),
             },
             (Read::Wrapper(one), Value::Bytes(bytes), _) => {
                 return match entry_of(bytes)? {

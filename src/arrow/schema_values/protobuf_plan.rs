@@ -1,6 +1,7 @@
 //! Compiles a Protobuf message for columns: how each field becomes a cell.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
 
 use arrow_schema::DataType;
 use strandline_registry::protobuf::wire::Reader;
@@ -11,7 +12,7 @@ use super::cells::{Cells, Store};
 use super::decoded::{Decoded, MISFIT};
 use super::protobuf_fields::next;
 use super::protobuf_types::{Special, scalar_type, special};
-use super::types::per_second;
+use super::types::{per_second, range_of};
 
 /// How a value becomes a cell.
 #[derive(Debug)]
@@ -21,8 +22,8 @@ pub(super) enum Read {
     Enum(Vec<(i32, i32)>),
     /// The names of the constants, for a column of text.
     Name(Vec<(i32, String)>),
-    /// A `Timestamp` or a `Duration`, in units of this many nanoseconds.
-    Time(i64),
+    /// A `Timestamp` or a `Duration`, in units of this many nanoseconds, with the range of its column.
+    Time(i64, RangeInclusive<i64>),
     Wrapper(Scalar),
     Message(Box<Plan>),
     /// A message without fields: whether it is there.
@@ -192,7 +193,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
             return match (special(name, message), cells.kind()) {
                 (Some(Special::Timestamp), DataType::Timestamp(unit, _))
                 | (Some(Special::Duration), DataType::Duration(unit)) => {
-                    Ok(Read::Time(1_000_000_000 / per_second(*unit)))
+                    Ok(Read::Time(1_000_000_000 / per_second(*unit), range_of(cells.kind())))
                 }
                 (Some(Special::Wrapper(scalar)), _) if takes(cells, scalar) => Ok(Read::Wrapper(scalar)),
                 (None, DataType::Boolean) if schema.fields(name, message).next().is_none() => Ok(Read::Presence),

@@ -16,6 +16,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
@@ -104,6 +105,23 @@ pub(super) fn wider(kind: &DataType) -> DataType {
         DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
         DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
         _ => DataType::Utf8,
+    }
+}
+
+/// The days of 250,000 years before and after 1970. polars panics at dates that are a little further away.
+const DAYS: RangeInclusive<i64> = -91_310_625..=91_310_625;
+
+/// Returns the numbers that a column of dates or timestamps may have; all numbers for another type.
+pub(crate) fn range_of(kind: &DataType) -> RangeInclusive<i64> {
+    match kind {
+        DataType::Date32 => DAYS,
+        // For pandas the smallest number means a missing time.
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => i64::MIN + 1..=i64::MAX,
+        DataType::Timestamp(unit, _) => {
+            let day = 86_400 * per_second(*unit);
+            DAYS.start() * day..=DAYS.end() * day + (day - 1)
+        }
+        _ => i64::MIN..=i64::MAX,
     }
 }
 

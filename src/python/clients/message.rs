@@ -8,11 +8,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyArithmeticError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
 
-use strandline::arrow::schema_values::single;
+use strandline::arrow::schema_values::alone::{json_type, single};
 use strandline::client::consumer::FetchedBatch;
 use strandline::client::offsets::CommittedOffset;
 use strandline::common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
@@ -387,7 +387,13 @@ impl Message {
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
         match single(&schema.parsed, framed).map_err(|reason| wrong(&reason))? {
             Some(row) => objects::object(py, &row, 0),
-            None => py.import("json")?.call_method1("loads", (PyBytes::new(py, framed.data),)),
+            None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| match error
+                .is_instance_of::<PyArithmeticError>(
+                py,
+            ) {
+                true => wrong("the exponent of a number is too large for a Decimal: a scan returns it as text"),
+                false => error,
+            }),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Arrow values as Python objects, as pyarrow's `to_pylist` returns them.
 //!
 //! Python's times end at microseconds. One with further digits is a `Timestamp` or a `Timedelta` of pandas, which are
-//! subclasses of Python's types. Without pandas, and for a time of day, a warning says that the digits are lost.
+//! subclasses of Python's types. Without pandas, and for a time of day, a warning says that the digits are lost. A date
+//! or a timestamp outside Python's years is text.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -15,6 +16,8 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyImportError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
+use strandline::arrow::json::{Number, number_of};
+use strandline::arrow::schema_values::alone::distant_time;
 
 /// The day with number 0 in Python's calendar that Arrow counts from.
 const EPOCH: i32 = 719_163;
@@ -45,8 +48,11 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
             py.import("decimal")?.call_method1("Decimal", (text,))
         }
         DataType::Date32 => {
-            let day = array.as_primitive::<Date32Type>().value(row).saturating_add(EPOCH);
-            datetime()?.getattr("date")?.call_method1("fromordinal", (day,))
+            let day = array.as_primitive::<Date32Type>().value(row);
+            match distant_time(array.data_type(), day.into()) {
+                Some(text) => text.into_bound_py_any(py),
+                None => datetime()?.getattr("date")?.call_method1("fromordinal", (day + EPOCH,)),
+            }
         }
         DataType::Time32(_) | DataType::Time64(_) => {
             let micros = match array.data_type() {
@@ -84,6 +90,9 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
                 TimeUnit::Nanosecond => 1_000_000_000,
             };
             let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
+            if let Some(text) = distant_time(array.data_type(), number) {
+                return text.into_bound_py_any(py);
+            }
             if *unit == TimeUnit::Nanosecond
                 && let Some(pandas) = pandas_for(py, number)?
             {
@@ -119,6 +128,46 @@ pub(crate) fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyRe
             Ok(dict.into_any())
         }
         other => Err(PyValueError::new_err(format!("{other} has no Python object"))),
+    }
+}
+
+/// Returns a value in JSON whose schema has this type. A number with a point or an exponent is a `Decimal` if the type says
+/// so, or if no float holds it.
+pub(crate) fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Bound<'py, PyAny>> {
+    let (decimal, options) = (py.import("decimal")?.getattr("Decimal")?, PyDict::new(py));
+    options.set_item("parse_float", &decimal)?;
+    let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
+    // Each value with the list or dict that has it, its index or key in that, and its type.
+    let mut waiting = vec![(whole.clone().into_any(), 0usize.into_bound_py_any(py)?, whole.get_item(0)?, kind)];
+    while let Some((parent, key, value, kind)) = waiting.pop() {
+        if let Ok(items) = value.cast::<PyList>() {
+            let kind = if let DataType::List(item) = kind { item.data_type() } else { &DataType::Null };
+            for (index, item) in items.iter().enumerate() {
+                waiting.push((value.clone(), index.into_bound_py_any(py)?, item, kind));
+            }
+        } else if let Ok(fields) = value.cast::<PyDict>() {
+            for (name, field) in fields {
+                let kind = name.extract::<String>().map_or(&DataType::Null, |name| member(kind, &name));
+                waiting.push((value.clone(), name, field, kind));
+            }
+        } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
+            let text = value.str()?.extract::<String>()?;
+            if let (Some(Number::Double | Number::Small), Ok(double)) =
+                (number_of(text.as_bytes()), text.parse::<f64>())
+            {
+                parent.set_item(key, double)?;
+            }
+        }
+    }
+    whole.get_item(0)
+}
+
+/// Returns the type of a struct's field or a map's value; null if it is not known.
+fn member<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
+    match kind {
+        DataType::Struct(fields) => fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type()),
+        DataType::Map(entry, _) => member(entry.data_type(), "value"),
+        _ => &DataType::Null,
     }
 }
 
