@@ -26,6 +26,7 @@ use super::schema_values::types::flat;
 use super::schema_values::write::AvroRecipe;
 use super::schema_values::write_protobuf::ProtobufRecipe;
 use super::schema_values::{WritesRows, write_json};
+use super::source::SharedSource;
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -208,7 +209,7 @@ impl TablePlan {
     }
 
     /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is made from
-    /// the columns and registered.
+    /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
     ///
     /// # Errors
     /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
@@ -217,8 +218,9 @@ impl TablePlan {
         kind: SchemaType,
         schema: &Schema,
         registry: &RegistryClient,
-        topic: &str,
+        source: &SharedSource,
     ) -> Result<TablePlan, SendError> {
+        let topic = source.topic();
         let (indexes, alone) = match &self.value {
             Recipe::Column(index) => (vec![*index], true),
             Recipe::Object(object) => (object.columns.clone(), false),
@@ -242,7 +244,7 @@ impl TablePlan {
                 Recipe::Object(Box::new(json.with_schema(prefix, checked, alone)))
             }
             SchemaType::Protobuf => {
-                Recipe::Schema(Box::new(ProtobufRecipe::register(registry, topic, &columns).await?))
+                Recipe::Schema(Box::new(ProtobufRecipe::register(registry, source, &columns).await?))
             }
         };
         Ok(TablePlan { value, has_schema_id: true, ..self })

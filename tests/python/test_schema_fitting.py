@@ -157,3 +157,50 @@ def test_rows_are_checked_against_a_json_schema(topic: Subject, is_open: bool) -
     assert (value, new, topic.latest()["version"]) == ({"id": 1, "added": True}, old, 1 if is_open else 2)
     with pytest.raises(ValueError, match='property "id" is required'):
         send(topic, "json-schema", note=["a"])
+
+
+SHOP = """syntax = "proto3"; message Customer { int64 id = 1; string name = 2; }
+    message Order { string item = 1; int64 id = 2; Line line = 3; message Line { int64 id = 1; } }"""
+
+
+@pytest.mark.parametrize("indexes", [b"\0", b"\2\2", b"\4\2\0"])
+def test_a_frame_becomes_the_message_of_the_newest_records(topic: Subject, indexes: bytes) -> None:
+    topic.send(topic.register(SHOP, "PROTOBUF"), indexes)
+    assert (send(topic, "protobuf", id=[7]), topic.latest()["version"]) == ([], 1)
+    assert send(topic, "protobuf", id=[8], added=[True]) == []
+    assert [message.value[5:].startswith(indexes) for message in topic.messages()] == [True] * 3
+    assert topic.rows(columns=["id", "added"])[1:] == [{"id": 7, "added": None}, {"id": 8, "added": True}]
+
+
+def test_a_frame_that_may_be_several_messages_is_refused(topic: Subject) -> None:
+    topic.register(SHOP, "PROTOBUF")
+    with pytest.raises(ValueError, match="any of the messages Customer, Order"):
+        send(topic, "protobuf", id=[7])
+    assert send(topic, "protobuf", item=["lamp"]) == send(topic, "protobuf", name=["Ann"]) == []
+    assert [message.value[5:] for message in topic.messages()] == [b"\2\2\n\4lamp", b"\0\x12\3Ann"]
+
+
+@pytest.mark.parametrize(
+    ("first", "then"),
+    [("x", b"hello"), (b"\1", "cafe"), (MOMENT.date(), "n/a"), (MOMENT.date(), MOMENT), ([b"\1"], ["cafe"])],
+)
+def test_the_strings_of_a_json_schema_keep_their_meaning(topic: Subject, first: Any, then: Any) -> None:
+    assert send(topic, "json-schema", x=[first]) == []
+    with pytest.raises(ValueError, match=r"x: the column has \w+, and the schema has"):
+        send(topic, "json-schema", x=[then])
+    assert (topic.rows(), topic.latest()["version"]) == ([{"x": first}], 1)
+
+
+def test_a_plain_string_takes_dates_and_no_bytes(topic: Subject) -> None:
+    topic.register({"type": "object", "properties": {"day": {"type": "string"}, "any": {}}}, "JSON")
+    assert send(topic, "json-schema", day=[MOMENT.date()]) == []
+    for columns in ({"any": [[b"a"]]}, {"other": [b"a"]}):
+        with pytest.raises((ValueError, sl.errors.SchemaRegistryError)):
+            send(topic, "json-schema", **columns)
+    assert topic.rows() == [{"day": "2024-01-01", "any": None}]
+
+
+def test_inner_records_get_different_names(topic: Subject) -> None:
+    row = {"user": {"address": {"zip": 1}}, "user_address": {"city": "Oslo"}}
+    assert send(topic, "avro", **{name: [value] for name, value in row.items()}) == []
+    assert by_fastavro(topic) == [row]

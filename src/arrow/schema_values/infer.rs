@@ -134,7 +134,7 @@ fn without_bytes(kind: &DataType) -> DataType {
 }
 
 /// Gets the value of a record, and the header that may have the id of its schema.
-type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), ScanError>;
+pub(super) type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), ScanError>;
 
 /// Returns the same columns with types that hold all values that `each` passes on.
 fn fitted(
@@ -224,7 +224,7 @@ impl Scan {
     }
 
     /// Looks at the records of this scan.
-    fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
+    pub(super) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
         let shown = if form == Form::Key { Column::Key } else { Column::Value };
         let shape = Shape {
             columns: [shown, Column::Headers].map(|column| (column.name().to_owned(), column)).into(),

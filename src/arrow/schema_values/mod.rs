@@ -52,6 +52,7 @@ mod write_avro;
 mod write_cells;
 pub(super) mod write_json;
 pub(super) mod write_protobuf;
+mod write_protobuf_message;
 mod write_protobuf_schema;
 mod write_schema;
 

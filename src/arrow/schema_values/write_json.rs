@@ -140,11 +140,41 @@ fn types(schema: &Value) -> impl Iterator<Item = &str> {
     names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
 }
 
+/// Returns what the strings of a schema mean, if [`EXACT`] says so.
+fn meaning(schema: &Value) -> Option<&'static str> {
+    let name = schema[EXACT].as_str()?.trim_start_matches("local-").split('-').next()?;
+    ["bytes", "date", "timestamp", "time", "duration"].into_iter().find(|known| *known == name)
+}
+
+/// Checks that a column which is written as strings means the same as the strings of these parts. Dates and times may be
+/// plain strings, because they are readable as such. The hexadecimal digits of bytes are not.
+fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
+    let own = meaning(made);
+    let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
+    let is_plain = |part: &Node<'_>| meaning(part.value).is_none() && types(part.value).any(|name| name == "string");
+    let allows_text = marked.is_empty() || parts.iter().any(is_plain);
+    if own.is_some_and(|own| marked.contains(&own)) || allows_text && own != Some("bytes") {
+        return Ok(());
+    }
+    let (own, known) = (own.unwrap_or("text"), marked.first().copied().unwrap_or("text"));
+    Err(format!(
+        "the column has {own}, and the schema has {known}: cast it, or register a version with another {EXACT:?}"
+    ))
+}
+
+/// Returns whether the schema of a column has bytes at any depth.
+fn has_bytes(made: &Value) -> bool {
+    let properties = made["properties"].as_object().into_iter().flat_map(Map::values);
+    let mut inner = properties.chain(made.get("items")).chain(made.get("additionalProperties"));
+    meaning(made) == Some("bytes") || inner.any(has_bytes)
+}
+
 /// Returns whether a part of a schema allows the kind of a column, whose own schema is `made`, and adds the properties that
 /// it needs for that.
 ///
 /// # Errors
-/// A required property has no column, or a property is needed in a referenced schema.
+/// A required property has no column, a property is needed in a referenced schema, or strings would get another
+/// meaning, which a registry does not notice.
 fn compare<'a>(
     schema: &'a JsonSchema,
     node: Node<'a>,
@@ -157,6 +187,14 @@ fn compare<'a>(
         let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
         return Ok(is_text && is_nested(&parts) && json::is_json_text(schema, node));
     }
+    if types(made).eq(["string"]) {
+        check_strings(&parts, made)?;
+    }
+    let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
+    if let Some(values) = values.filter(|_| made["additionalProperties"].is_object()) {
+        // Each row is checked for the types of its values.
+        compare(schema, values, &made["additionalProperties"], &mut Vec::new())?;
+    }
     if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
         return compare(schema, items, &made["items"], changes);
     }
@@ -164,6 +202,9 @@ fn compare<'a>(
         .iter()
         .filter(|part| part.value["properties"].is_object() || part.value["additionalProperties"] == false)
         .collect();
+    if objects.is_empty() && values.is_none() && meaning(made).is_none() && has_bytes(made) {
+        return Err(format!("the column has bytes, which the schema lacks: cast them, or mark them with {EXACT:?}"));
+    }
     // Among several objects, each row is checked for the one that it fits.
     let ([object], Some(columns)) = (&objects[..], made["properties"].as_object()) else { return Ok(true) };
     let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -173,8 +214,10 @@ fn compare<'a>(
     let is_closed = object.value["additionalProperties"] == false && object.value["patternProperties"].is_null();
     for (name, column) in columns {
         let fits = match object.value["properties"].get(name) {
-            Some(value) => compare(schema, Node { value, ..**object }, column, changes)?,
-            None => !is_closed,
+            Some(value) => compare(schema, Node { value, ..**object }, column, changes)
+                .map_err(|problem| format!("{name}: {problem}"))?,
+            // Without a property that marks them, bytes would be read as text.
+            None => !is_closed && !has_bytes(column),
         };
         match (fits, object.document) {
             (true, _) => {}

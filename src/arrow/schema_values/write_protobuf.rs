@@ -28,9 +28,11 @@ use super::texts::nanos;
 use super::types::flat;
 use super::write::record_name;
 use super::write_cells::{bytes, double, float, integer, is_null, item_of, pair_of, widest, within};
-use super::write_protobuf_schema::{Columns, candidates, extended, named};
+use super::write_protobuf_message::choose;
+use super::write_protobuf_schema::{Columns, extended, named};
 use super::{WritesRows, Written, check_registers};
 use crate::SendError;
+use crate::source::SharedSource;
 
 /// How rows become messages.
 #[derive(Debug)]
@@ -84,53 +86,46 @@ impl ProtobufRecipe {
     /// [`SendError::Registry`]; [`SendError::Invalid`] for a column that Protobuf cannot have.
     pub(crate) async fn register(
         registry: &RegistryClient,
-        topic: &str,
+        source: &SharedSource,
         columns: &[(usize, &Field)],
     ) -> Result<ProtobufRecipe, SendError> {
-        let settings = registry.settings();
+        let (settings, topic) = (registry.settings(), source.topic());
         let subject = settings.subjects.subject(topic, &record_name(topic));
         let named: Vec<(&str, &DataType)> =
             columns.iter().map(|(_, field)| (field.name().as_str(), field.data_type())).collect();
-        let recipe = |id, index: usize, fields| {
+        let recipe = |id, path: &[usize], fields| {
             let mut prefix = Vec::new();
-            put_prefix(&mut prefix, id, Some(&[index]));
+            put_prefix(&mut prefix, id, Some(path));
             let kinds = named.iter().map(|(_, kind)| widest(kind)).collect();
             ProtobufRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), prefix, fields, kinds }
         };
         let latest = registry.latest_version(&subject).await?;
-        let (index, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+        let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Protobuf(schema))) => {
-                let (indexes, mut misfit) = (candidates(schema, &named), None);
-                for index in indexes.iter().copied() {
-                    match compile_at(schema, index, &named) {
-                        Ok(fields) => return Ok(recipe(latest.id, index, fields)),
-                        Err(problem) => misfit.get_or_insert(problem),
-                    };
+                let fits = |path: &[usize]| compile_at(schema, path, &named).is_ok();
+                let path = choose(schema, &named, fits, (registry, &subject, source)).await?;
+                match compile_at(schema, &path, &named) {
+                    Ok(fields) => return Ok(recipe(latest.id, &path, fields)),
+                    Err(misfit) => check_registers(registry, &subject, &misfit)?,
                 }
-                check_registers(registry, &subject, &misfit.unwrap_or_default())?;
-                let index = indexes.first().copied().unwrap_or(0);
                 let history = registry.history(&subject).await?;
-                (
-                    index,
-                    extended(schema, index, &named, &history)
-                        .and_then(|text| latest.changed(text))
-                        .map_err(SendError::Invalid)?,
-                )
+                let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
+                (path, next.map_err(SendError::Invalid)?)
             }
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
                 let empty =
                     ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text = empty.and_then(|empty| extended(&empty, 0, &named, &[])).map_err(SendError::Invalid)?;
+                let text = empty.and_then(|empty| extended(&empty, &[0], &named, &[])).map_err(SendError::Invalid)?;
                 let schema = ProtoSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
-                (0, (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
+                (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
             }
         };
         let Parsed::Protobuf(schema) = &parsed else {
             return Err(SendError::Invalid("its schema is no Protobuf".into()));
         };
-        let fields = compile_at(schema, index, &named).map_err(SendError::Invalid)?;
-        Ok(recipe(registry.register(&subject, &definition).await?, index, fields))
+        let fields = compile_at(schema, &path, &named).map_err(SendError::Invalid)?;
+        Ok(recipe(registry.register(&subject, &definition).await?, &path, fields))
     }
 }
 
@@ -153,9 +148,9 @@ impl WritesRows for ProtobufRecipe {
     }
 }
 
-/// Compiles the writing of columns as the message with this index in its file.
-fn compile_at(schema: &ProtoSchema, index: usize, columns: &Columns<'_>) -> Result<Vec<Put>, String> {
-    let (name, message) = schema.message_at(&[index]).ok_or("its schema has no message")?;
+/// Compiles the writing of columns as the message with these indexes in its file.
+fn compile_at(schema: &ProtoSchema, path: &[usize], columns: &Columns<'_>) -> Result<Vec<Put>, String> {
+    let (name, message) = schema.message_at(path).ok_or("its schema has no message")?;
     compile_message(schema, &name, message, columns)
 }
 

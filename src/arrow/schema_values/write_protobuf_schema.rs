@@ -1,6 +1,5 @@
 //! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Fields};
@@ -20,27 +19,8 @@ pub(super) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
     fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect()
 }
 
-/// Returns the indexes of the messages that a frame may be written as, the one with most of its columns first: the first
-/// message of the file, and those that are no type of another one's field.
-pub(super) fn candidates(schema: &ProtoSchema, columns: &Columns<'_>) -> Vec<usize> {
-    let file = schema.file();
-    let mut used = std::collections::HashSet::new();
-    for message in &file.messages {
-        let scope = full(&file.package, &message.name);
-        used.extend(
-            message.fields.iter().filter_map(|field| message_of(schema, field, &scope)).filter(|it| *it != scope),
-        );
-    }
-    let is_part = |index: usize| used.contains(full(&file.package, &file.messages[index].name).as_str());
-    let mut indexes: Vec<usize> = (0..file.messages.len()).filter(|index| *index == 0 || !is_part(*index)).collect();
-    let shared =
-        |message: &Message| message.fields.iter().filter(|it| columns.iter().any(|(name, _)| *name == it.name)).count();
-    indexes.sort_by_cached_key(|index| Reverse(shared(&file.messages[*index])));
-    indexes
-}
-
 /// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
-fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
+pub(super) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
     match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
         FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope),
         _ => None,
@@ -53,17 +33,17 @@ struct Added {
     imports: Vec<&'static str>,
 }
 
-/// Returns the text of a schema in which the message with this index, and those within it, have fields for all columns.
+/// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
 /// `history` has the earlier versions.
 pub(super) fn extended(
     schema: &ProtoSchema,
-    index: usize,
+    path: &[usize],
     columns: &Columns<'_>,
     history: &[Arc<Parsed>],
 ) -> Result<String, String> {
     let mut file = schema.written().clone();
     let mut added = Added { syntax: file.syntax.clone(), imports: Vec::new() };
-    let (name, _) = schema.message_at(&[index]).ok_or("its schema has no message")?;
+    let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
     let mut waiting = vec![(name.clone(), owned(columns))];
@@ -84,7 +64,7 @@ pub(super) fn extended(
         }
         match (find(&mut file.messages, &file.package, &scope), new.first()) {
             (Some(message), _) => {
-                let earlier = earlier(history, &scope, (scope == name).then_some(index));
+                let earlier = earlier(history, &scope, (scope == name).then_some(path));
                 add_fields(message, &new, &earlier, &mut added)?;
             }
             (None, Some((name, _))) => {
@@ -103,13 +83,13 @@ pub(super) fn extended(
     Ok(file.text())
 }
 
-/// Returns the earlier versions of a message: those with its name, and otherwise those with its index in the file.
-fn earlier<'a>(history: &'a [Arc<Parsed>], name: &str, index: Option<usize>) -> Vec<&'a Message> {
+/// Returns the earlier versions of a message: those with its name, and otherwise those with its indexes in the file.
+fn earlier<'a>(history: &'a [Arc<Parsed>], name: &str, path: Option<&[usize]>) -> Vec<&'a Message> {
     let messages = history.iter().filter_map(|version| {
         let Parsed::Protobuf(schema) = &**version else { return None };
         match schema.get(name) {
             Some(Found::Message(message)) => Some(message),
-            _ => schema.message_at(&[index?]).map(|(_, message)| message),
+            _ => schema.message_at(path?).map(|(_, message)| message),
         }
     });
     messages.collect()

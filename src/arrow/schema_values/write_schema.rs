@@ -1,5 +1,7 @@
 //! Avro schemas for the columns of a frame: a first one, and the next version of a topic's.
 
+use std::collections::HashSet;
+
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde_json::{Value, json};
 use strandline_registry::avro::{AvroSchema, Name};
@@ -12,6 +14,7 @@ use super::write_avro::Change;
 pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {
     let text = schema.text();
     let mut value = Document::parse(text.as_bytes())?.root().clone();
+    let taken = &mut HashSet::new();
     for Change { record, column, is_new, reason } in changes {
         let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
@@ -20,7 +23,7 @@ pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String,
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
         }
-        let new = made_fields([column.as_ref()].into_iter(), &path)?[0].take();
+        let new = made_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new),
             Some(field) if !is_new => (field["type"], field["default"]) = (new["type"].clone(), Value::Null),
@@ -56,36 +59,44 @@ fn or_null(kind: Value) -> Value {
 
 /// Returns the schema of these columns.
 pub(super) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
+    let taken = &mut HashSet::new();
     if let ([field], true) = (fields, alone) {
-        return avro_type(field.data_type(), field.name(), &name.name);
+        return avro_type(field.data_type(), field.name(), &name.name, taken);
     }
     let mut schema =
-        json!({"type": "record", "name": name.name, "fields": made_fields(fields.iter().copied(), &name.name)?});
+        json!({"type": "record", "name": name.name, "fields": made_fields(fields.iter().copied(), &name.name, taken)?});
     if !name.namespace.is_empty() {
         schema["namespace"] = name.namespace.as_str().into();
     }
     Ok(schema)
 }
 
-fn made_fields<'a>(fields: impl Iterator<Item = &'a Field>, record: &str) -> Result<Value, String> {
+fn made_fields<'a>(
+    fields: impl Iterator<Item = &'a Field>,
+    record: &str,
+    taken: &mut HashSet<String>,
+) -> Result<Value, String> {
     fields
         .map(|field| {
             let name = field.name();
-            let kind = or_null(avro_type(field.data_type(), name, record)?);
+            let kind = or_null(avro_type(field.data_type(), name, record, taken)?);
             Ok(json!({"name": name, "type": kind, "default": null}))
         })
         .collect()
 }
 
-/// Returns the Avro type of a column. `path` makes the names of inner records unique.
-fn avro_type(kind: &DataType, column: &str, path: &str) -> Result<Value, String> {
+/// Returns the Avro type of a column. Inner records are named by `path`, and differ from the names in `taken`.
+fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<String>) -> Result<Value, String> {
     use DataType::*;
     let is_name =
         column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
     if !is_name || column.is_empty() {
         return Err(format!("column {column:?}: a field of Avro has letters, digits and underscores: rename it"));
     }
-    let path = format!("{path}_{column}");
+    let mut path = format!("{path}_{column}");
+    while matches!(flat(kind), Struct(_) | FixedSizeBinary(_)) && !taken.insert(path.clone()) {
+        path.push('_');
+    }
     let logical = |kind: &str, logical: &str| json!({"type": kind, "logicalType": logical});
     Ok(match flat(kind) {
         Null => json!("null"),
@@ -117,16 +128,16 @@ fn avro_type(kind: &DataType, column: &str, path: &str) -> Result<Value, String>
             json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale})
         }
         List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
-            json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path)?)})
+            json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path, taken)?)})
         }
         Map(entry, _) => match entry.data_type() {
             Struct(pair) if pair.len() == 2 => {
-                json!({"type": "map", "values": or_null(avro_type(pair[1].data_type(), "value", &path)?)})
+                json!({"type": "map", "values": or_null(avro_type(pair[1].data_type(), "value", &path, taken)?)})
             }
             _ => return Err(format!("column {column:?} is a map without pairs")),
         },
         Struct(fields) => {
-            let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path)?;
+            let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path, taken)?;
             json!({"type": "record", "name": path, "fields": fields})
         }
         other => {

@@ -10,7 +10,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString};
 
 use strandline::arrow::plan::{Made, Placed};
-use strandline::arrow::{SendError, TableOptions, TablePlan, TableSender};
+use strandline::arrow::source::SharedSource;
+use strandline::arrow::{FetchSource, SendError, TableOptions, TablePlan, TableSender};
 use strandline::client::producer::Bulk;
 use strandline::client::producer::bulk::BulkReport;
 use strandline::registry::SchemaType;
@@ -92,6 +93,12 @@ pub(crate) fn schema(cluster: &Source, value_format: &str) -> PyResult<WithSchem
     Ok(Some((kind, registry)))
 }
 
+/// Returns the source of a topic's records. It makes no request until it is read.
+fn records(cluster: &Source, topic: &str) -> PyResult<SharedSource> {
+    let admin = cluster.admin()?;
+    Ok(Arc::new(FetchSource::new(admin.network().clone(), topic, admin.timeout())))
+}
+
 /// How long a thread sends a table before it checks whether the call was cancelled.
 const STEP: Duration = Duration::from_millis(100);
 
@@ -115,7 +122,8 @@ pub(crate) fn send<'py>(
     signals::watched(py, |raised| {
         let (batches, mut plan) = read(data, spec)?;
         if let Some((kind, registry)) = with_schema {
-            plan = runtime::wait(py, plan.with_schema(kind, &batches.schema(), &registry, topic))?.map_err(error)?;
+            let records = records(&inner.source, topic)?;
+            plan = runtime::wait(py, plan.with_schema(kind, &batches.schema(), &registry, &records))?.map_err(error)?;
         }
         let within = producer.config().max_block;
         let topic = runtime::wait(py, producer.partitions(topic, within))?.map_err(errors::client)?;
@@ -145,11 +153,12 @@ pub(crate) fn send_later(
 ) -> PyResult<Call> {
     let (batches, mut plan) = read(data, spec)?;
     let schema = batches.schema();
+    let records = with_schema.as_ref().map(|_| records(&inner.source, &topic)).transpose()?;
     let waits = Arc::new(());
     let sending = async move {
         let producer = inner.sender();
-        if let Some((kind, registry)) = with_schema {
-            plan = plan.with_schema(kind, &schema, &registry, &topic).await?;
+        if let Some(((kind, registry), records)) = with_schema.zip(records) {
+            plan = plan.with_schema(kind, &schema, &registry, &records).await?;
         }
         let topic = producer.partitions(&topic, producer.config().max_block).await?;
         let (waited, shared, name) = (Arc::downgrade(&waits), inner.clone(), topic.name.clone());

@@ -1,0 +1,152 @@
+//! Chooses the message of a Protobuf file that the rows of a frame become. The first line that applies counts:
+//!
+//! | the frame | its message |
+//! |---|---|
+//! | fits messages of the topic's newest records | that one |
+//! | fits messages that are no type of another one's field | that one |
+//! | fits none of them, and the topic has records | the message of these records, which gets the fields that it lacks |
+//! | fits the file's first message | that one |
+//! | fits only the type of a field | none: it may be meant as that type, or as new fields of another message |
+//! | fits no message | a message that is no type of a field, which gets the fields that it lacks |
+//!
+//! Among several that fit, the one with a column for each field is chosen. Among several that lack fields, it is the one
+//! with most of the columns. Otherwise the choice is ambiguous, which is an error.
+
+use std::collections::HashSet;
+
+use strandline_protocol::ErrorCode;
+use strandline_registry::Parsed;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::framing::{self, SchemaKey};
+use strandline_registry::protobuf::names::full;
+use strandline_registry::protobuf::{Message, ProtoSchema};
+
+use super::catalog::Form;
+use super::write_protobuf_schema::{Columns, message_of};
+use crate::scan::{Scan, ScanOptions};
+use crate::source::{PartitionRange, SharedSource};
+use crate::{ScanError, SendError};
+
+/// How many records at the end of a partition are looked at, and in how many partitions with records.
+const NEWEST: i64 = 20;
+const PARTITIONS: usize = 8;
+
+/// A message of the file.
+struct Candidate<'a> {
+    path: Vec<usize>,
+    name: String,
+    message: &'a Message,
+    fits: bool,
+    /// Whether it is the type of another message's field.
+    is_part: bool,
+}
+
+/// Returns the indexes of the message for these columns. `fits` returns whether a message takes them as it is.
+///
+/// # Errors
+/// The choice is ambiguous, or the cluster or the registry does not answer.
+pub(super) async fn choose(
+    schema: &ProtoSchema,
+    columns: &Columns<'_>,
+    fits: impl Fn(&[usize]) -> bool,
+    (registry, subject, source): (&RegistryClient, &str, &SharedSource),
+) -> Result<Vec<usize>, SendError> {
+    let all = candidates(schema, fits);
+    let with = |wanted: &dyn Fn(&Candidate<'_>) -> bool| all.iter().filter(|it| wanted(it)).collect::<Vec<_>>();
+    let fitting = with(&|it| it.fits);
+    match (&all[..], &fitting[..]) {
+        ([] | [_], _) => return Ok(vec![0]),
+        (_, [only]) if !only.is_part => return Ok(only.path.clone()),
+        _ => {}
+    }
+    let used = newest_messages(registry, subject, source).await?;
+    let lines = [
+        with(&|it| it.fits && used.contains(&it.name)),
+        with(&|it| it.fits && !it.is_part),
+        with(&|it| used.contains(&it.name)),
+        with(&|it| it.fits && it.path == [0]),
+        with(&|it| !it.is_part || it.fits),
+        with(&|it| it.path == [0]),
+    ];
+    let found = lines.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
+    let names: HashSet<&str> = columns.iter().map(|(name, _)| *name).collect();
+    let fit = found.iter().filter(|it| it.fits).count();
+    let rank = |it: &Candidate<'_>| match fit {
+        0 => it.message.fields.iter().filter(|field| names.contains(field.name.as_str())).count(),
+        _ => usize::from(fit == found.len() && it.message.fields.len() == names.len()),
+    };
+    let best = found.iter().map(|it| rank(it)).max();
+    match found.iter().filter(|it| Some(rank(it)) == best).collect::<Vec<_>>()[..] {
+        [only] => Ok(only.path.clone()),
+        ref several => {
+            let names: Vec<&str> = several.iter().take(10).map(|it| it.name.as_str()).collect();
+            Err(SendError::Invalid(format!(
+                "the columns may be meant as any of the messages {} of subject {subject}: give the frame a column for \
+                 each field of its message, or send a first record with a serializer",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+/// Returns the messages of a file, also those within others, without the entries of maps.
+fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
+    let (file, mut all, mut parts) = (schema.file(), Vec::new(), HashSet::new());
+    let mut waiting = vec![(Vec::new(), file.package.clone(), &file.messages)];
+    while let Some((around, scope, messages)) = waiting.pop() {
+        for (index, message) in messages.iter().enumerate().filter(|(_, message)| !message.is_map_entry()) {
+            let (path, name) = ([&around[..], &[index]].concat(), full(&scope, &message.name));
+            let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
+            parts.extend(types.filter(|it| *it != name));
+            waiting.push((path.clone(), name.clone(), &message.messages));
+            all.push(Candidate { fits: fits(&path), path, name, message, is_part: false });
+        }
+    }
+    all.iter_mut().for_each(|it| it.is_part = parts.contains(it.name.as_str()));
+    all
+}
+
+/// Returns the full names of the messages in the newest records of a topic; none if the client may not read it.
+async fn newest_messages(
+    registry: &RegistryClient,
+    subject: &str,
+    source: &SharedSource,
+) -> Result<HashSet<String>, SendError> {
+    let source = source.clone();
+    let read = tokio::task::spawn_blocking(move || newest_indexes(source)).await;
+    let found = match read.map_err(|_| SendError::Invalid("the thread that read the topic failed".to_owned()))? {
+        Ok(found) => found,
+        Err(ScanError::Client(error)) => match error.code() {
+            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => HashSet::new(),
+            _ => return Err(error.into()),
+        },
+        // The records were deleted meanwhile, or are damaged.
+        Err(_) => HashSet::new(),
+    };
+    let mut names = HashSet::new();
+    for (key, path) in found {
+        let parsed = match registry.schema_of(&key, subject).await {
+            Err(error) if error.is_of_schema() => continue,
+            schema => schema?.parsed,
+        };
+        if let Parsed::Protobuf(schema) = &*parsed {
+            names.extend(schema.message_at(&path).map(|(name, _)| name));
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the schemas of the newest records, each with the indexes of its message.
+fn newest_indexes(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
+    let scan = Scan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
+    let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
+    let ends: Vec<_> = filled.map(|range| PartitionRange { start: range.end - NEWEST, ..*range }).collect();
+    let mut found = HashSet::new();
+    scan.within(&ends).look(Form::Value, &mut |data, header| {
+        if let Ok((key, framed)) = framing::split(data, header) {
+            found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
