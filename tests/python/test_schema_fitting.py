@@ -182,7 +182,7 @@ def test_a_frame_that_may_be_several_messages_is_refused(topic: Subject) -> None
 
 @pytest.mark.parametrize(
     ("first", "then"),
-    [("x", b"hello"), (b"\1", "cafe"), (MOMENT.date(), "n/a"), (MOMENT.date(), MOMENT), ([b"\1"], ["cafe"])],
+    [(b"\1", "cafe"), (MOMENT.date(), "n/a"), (MOMENT.date(), MOMENT), ([b"\1"], ["cafe"])],
 )
 def test_the_strings_of_a_json_schema_keep_their_meaning(topic: Subject, first: Any, then: Any) -> None:
     assert send(topic, "json-schema", x=[first]) == []
@@ -191,13 +191,14 @@ def test_the_strings_of_a_json_schema_keep_their_meaning(topic: Subject, first: 
     assert (topic.rows(), topic.latest()["version"]) == ([{"x": first}], 1)
 
 
-def test_a_plain_string_takes_dates_and_no_bytes(topic: Subject) -> None:
+def test_a_plain_string_takes_dates_and_bytes(topic: Subject) -> None:
     topic.register({"type": "object", "properties": {"day": {"type": "string"}, "any": {}}}, "JSON")
     assert send(topic, "json-schema", day=[MOMENT.date()]) == []
     for columns in ({"any": [[b"a"]]}, {"other": [b"a"]}):
         with pytest.raises((ValueError, sl.errors.SchemaRegistryError)):
             send(topic, "json-schema", **columns)
-    assert topic.rows() == [{"day": "2024-01-01", "any": None}]
+    assert send(topic, "json-schema", day=[b"a"]) == []
+    assert topic.rows() == [{"day": "2024-01-01", "any": None}, {"day": "61", "any": None}]
 
 
 def test_inner_records_get_different_names(topic: Subject) -> None:

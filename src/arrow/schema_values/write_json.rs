@@ -146,14 +146,14 @@ fn meaning(schema: &Value) -> Option<&'static str> {
     ["bytes", "date", "timestamp", "time", "duration"].into_iter().find(|known| *known == name)
 }
 
-/// Checks that a column which is written as strings means the same as the strings of these parts. Dates and times may be
-/// plain strings, because they are readable as such. The hexadecimal digits of bytes are not.
+/// Checks that a column which is written as strings means the same as the strings of these parts. A plain string takes any,
+/// because schemas of other programs and of earlier releases have no marks.
 fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
     let own = meaning(made);
     let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
     let is_plain = |part: &Node<'_>| meaning(part.value).is_none() && types(part.value).any(|name| name == "string");
     let allows_text = marked.is_empty() || parts.iter().any(is_plain);
-    if own.is_some_and(|own| marked.contains(&own)) || allows_text && own != Some("bytes") {
+    if own.is_some_and(|own| marked.contains(&own)) || allows_text {
         return Ok(());
     }
     let (own, known) = (own.unwrap_or("text"), marked.first().copied().unwrap_or("text"));
