@@ -196,6 +196,11 @@ def test_the_command_catches_up(
     send(cluster, [100, 1500])
     assert service.main([program(cluster, tmp_path), "--until", "latest"]) == 0
     assert "read=2, written=1" in capsys.readouterr().out
+    with open(program(cluster, tmp_path), "a") as file:
+        file.write('more = [sl.Pipeline(None, "p", "FROM a", inputs={"a": "a"})]')
+    with pytest.raises(SystemExit):
+        service.main([file.name])
+    assert "two pipelines named 'p'" in capsys.readouterr().err
 
 
 @pytest.mark.long

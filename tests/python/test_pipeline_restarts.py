@@ -2,6 +2,7 @@
 
 import datetime as dt
 import json
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,7 +11,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from support.pipelines import TIMES, pipeline, run, send, written
+from strandline._pipelines.windows import concat
+from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
 
 
@@ -194,3 +196,46 @@ def test_a_column_of_nulls_gets_its_type_later(cluster: sl.Cluster, value_format
         pipeline(cluster, lambda events: frame, window=None, value_format=value_format).run(until="latest")  # noqa: B023
     notes = cluster.topic("out").scan(value="schema").to_pyarrow().sort_by("ts")["note"]
     assert notes.to_pylist() == [None, "late", None]
+
+
+@pytest.mark.long
+def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster) -> None:
+    put(cluster, {"country": "NO"}, topic="users", key="ada")
+    send(cluster, [])
+    inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key="user")}
+    with pipeline(
+        cluster, "SELECT ts, country FROM events LEFT JOIN users ON true", inputs=inputs, window=None
+    ).start() as live:
+        send(cluster, [1])
+        until("the row is joined", lambda: live.status().written)
+        put(cluster, None, topic="users", key="ada")
+        begun = time.monotonic()
+        until("the table had its turn", lambda: time.monotonic() > begun + 4)
+        cluster.admin().delete_records({("users", 0): 2})
+        send(cluster, [2])
+        until("the row is joined", lambda: live.status().written == 2)
+    settle(cluster, "p")
+    assert written(cluster, column="country") == ["NO", None]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "texts"),
+    [
+        (pa.array([2**53 + 1]), pa.array([0.5]), ["9007199254740993", "0.5"]),
+        (pa.array([5]), pa.array([{"int": 6}]), ["5", '{"int":6}']),
+        (pa.array([5]), pa.array([6], pa.timestamp("ms")), ["5", "1970-01-01 00:00:00.006"]),
+    ],
+)
+def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: list[str]) -> None:
+    joined = concat([pa.table({"a": cells, "ts": [1]}) for cells in (old, new)])
+    assert joined.to_pydict() == {"a": texts, "ts": [1, 1]}
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> None:
+    query = "CREATE MACRO twice(n) AS 2 * n; SELECT twice(ts) AS ts FROM events"
+    send(cluster, [1, 2])
+    assert run(cluster, query, window=None, batch_rows=1) == [2, 4]
+    cluster.admin().delete_records({("in", 0): 2})
+    send(cluster, [3])
+    assert run(cluster, query, window=None) == [2, 4, 6]

@@ -45,7 +45,8 @@ def parse_times(texts: Any) -> Any:
 
     # A column of numbers is text if its sample has a text, or only nulls.
     texts = texts.combine_chunks()
-    is_number = pc.match_substring_regex(texts, r"^-?\d{1,15}(\.\d*)?$")
+    is_date = pc.match_substring_regex(texts, r"^(19|20)\d{6}$")
+    is_number = pc.and_not(pc.match_substring_regex(texts, r"^-?\d{1,15}(\.\d*)?$"), is_date)
     if not pc.any(is_number).as_py():
         return attempt(texts)
     millis = pc.floor(pc.if_else(is_number, texts, None).cast(pa.float64())).cast(pa.int64())
@@ -152,7 +153,7 @@ class Reader:
             if self.fields is None and self._has_fields:
                 sentence = f"input {self.name!r} has no columns, because topic {self.input.topic} has no record yet"
                 raise PipelineError(f"{sentence}: give the input a schema")
-            self._empty = self.read(dict.fromkeys(self.bounds(), (0, 0))).slice(0, 0)
+            self._empty = self.read({index: (end, end) for index, (_, end) in self.bounds().items()}).slice(0, 0)
         return self._empty
 
     def read(self, ranges: Ranges) -> pa.Table:
@@ -262,8 +263,8 @@ class KeptTable:
         self._has_moved_keys = False
         self._rows: pa.Table | None = None
 
-    def update(self, ends: Ranges) -> pa.Table:
-        """Read up to the ends of these offsets, and return the table."""
+    def read(self, ends: Ranges) -> None:
+        """Read up to the ends of these offsets."""
         while unread := {
             partition: (start, min(end, start + self.reader.spec.batch_rows * 4))
             for partition, (first, end) in ends.items()
@@ -272,6 +273,10 @@ class KeptTable:
             for partition, rows in by_partition(self.reader.read(unread)):
                 self._apply(partition, rows.filter(rows[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
+
+    def update(self, ends: Ranges) -> pa.Table:
+        """Read up to the ends of these offsets, and return the table."""
+        self.read(ends)
         if self._rows is None and (rows := self._records) is not None:
             if self._has_moved_keys:
                 rows = rows.sort_by([(STAMP, "ascending"), (PARTITION, "ascending")])

@@ -178,9 +178,17 @@ class Query:
         if self._connection is None:
             self._connection = needs("duckdb", "a pipeline in SQL").connect()
             self._connection.execute("SET TimeZone = 'UTC'")
+        # What the SQL creates, such as a macro, must not reach the next call.
+        self._connection.begin()
+        try:
+            return self._select(self.spec.query, inputs)
+        finally:
+            self._connection.rollback()
+
+    def _select(self, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
             self._connection.register(name, _for_sql(name, table))
-        result = self._connection.sql(self.spec.query)
+        result = self._connection.sql(query)
         for column, kind in zip(result.columns, map(str, result.types), strict=True):
             if kind.rstrip("[]") in ("UHUGEINT", "BIGNUM"):
                 raise PipelineError(f"column {column!r} is {kind}, which DuckDB exports wrongly: cast it to VARCHAR")

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # How often to look for records, the least time between two commits, and the pause after a failure, in seconds.
 POLL, STEP, RETRY = 0.02, 0.1, 0.5
+# How often tables are read without a call, in seconds: compaction removes tombstones after a while.
+TABLES = 1.0
 Key = tuple[str, int]
 # The second one follows a week without a transaction, after which the brokers forget the transactional id.
 _NEED_NEW_PRODUCER = (errors.TransactionAbortableError, errors.InvalidProducerIdMappingError)
@@ -116,6 +118,7 @@ class Steps:
         # The greatest clock when all lanes fell silent, and when that was.
         self.silence: tuple[int, float] | None = None
         self.committed_at = 0.0
+        self.tables_at = time.monotonic()
         # A table that is missing fails the start; later it would count as an error that may pass.
         for name in spec.tables:
             self._table_ends(name)
@@ -148,6 +151,10 @@ class Steps:
             targets = ends if self.runner.targets is None else {key: self.runner.targets.get(key, 0) for key in ends}
             ranges = self._unread({key: min(end, targets[key]) for key, end in ends.items()}, ends)
             has_moved = self._step(ranges, ends)
+            if time.monotonic() > self.tables_at + TABLES:
+                for name, table in self.tables.items():
+                    table.read(self._table_ends(name))
+                self.tables_at = time.monotonic()
             lanes = self.windows.lanes
             lag = sum(max(0, end - max(lanes[key].next, lanes[key].judged)) for key, end in ends.items())
             self.runner.status = self.runner.status._replace(lag=lag, closed=self.windows.closed)

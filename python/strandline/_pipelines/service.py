@@ -80,7 +80,12 @@ def main(arguments: list[str]) -> int:
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     sys.path.insert(0, str(given.file.resolve().parent))
-    found = {it.name: it for it in runpy.run_path(str(given.file)).values() if isinstance(it, Pipeline)}
+    found: dict[str, Pipeline] = {}
+    for value in runpy.run_path(str(given.file)).values():
+        items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
+        for it in (it for it in items if isinstance(it, Pipeline)):
+            if found.setdefault(it.name, it) is not it:
+                parser.error(f"{given.file} has two pipelines named {it.name!r}: rename one")
     if not found:
         parser.error(f"{given.file} has no pipeline: assign the result of client.pipeline(...) to a variable")
     try:

@@ -9,12 +9,14 @@ The state is offsets and clocks. After a restart the rows from `oldest` on are a
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._frames import written
 from strandline._pipelines.specs import PipelineError
 
 if TYPE_CHECKING:
@@ -303,5 +305,25 @@ class Windows:
 
 
 def concat(tables: list[pa.Table]) -> pa.Table:
-    """Join tables of one input. A later version of a registry's schema may have more or wider columns."""
+    """Join tables of one input. A later version of a registry's schema may have more or wider columns.
+
+    A column becomes text if no other type holds the values of all versions.
+    """
+    with suppress(pa.ArrowTypeError, pa.ArrowInvalid):
+        return pa.concat_tables(tables, promote_options="permissive")
+    for name in {name for table in tables for name in table.column_names}:
+        try:
+            parts = [table.select([name]) for table in tables if name in table.column_names]
+            pa.concat_tables(parts, promote_options="permissive")
+        except (pa.ArrowTypeError, pa.ArrowInvalid):
+            tables = [_with_text(table, name) if name in table.column_names else table for table in tables]
     return pa.concat_tables(tables, promote_options="permissive")
+
+
+def _with_text(table: pa.Table, name: str) -> pa.Table:
+    column = table[name]
+    if pa.types.is_nested(column.type) or "binary" in str(column.type):
+        texts = pa.array([None if cell is None else written(cell) for cell in column.to_pylist()], pa.large_string())
+    else:
+        texts = column.cast(pa.large_string())
+    return table.set_column(table.column_names.index(name), name, texts)
