@@ -273,6 +273,8 @@ def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[
         request.node.add_report_section("call", "kafka_explore", str(report))
         for doubt in report.doubts:
             warnings.warn(f"kafka_explore does not count this run: {doubt}", stacklevel=2)
+        for reason in report.warnings:
+            warnings.warn(f"kafka_explore may have missed a mistake: {reason}", stacklevel=2)
         return report
 
     return explore_and_check

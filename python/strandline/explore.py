@@ -5,10 +5,12 @@ The fixtures `kafka_explore` and `kafka_replay` call these functions. This modul
 
 from __future__ import annotations
 
+import inspect
 import math
 import os
 import tempfile
 import threading
+import warnings
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -18,9 +20,10 @@ from strandline._explore.explorer import Explorer, Options, unfinished
 from strandline._explore.judge import EXPECTATIONS
 from strandline._explore.launcher import Launcher
 from strandline._explore.report import ExplorationError, Finding, Report, Result
+from strandline._explore.rules import Rules, early_ends
 from strandline._explore.run import Run
 from strandline._explore.schedule import AT_LINES, KINDS, parse
-from strandline._explore.trial import Rules, Trial
+from strandline._explore.trial import Trial
 from strandline._strandline import Cluster
 
 if TYPE_CHECKING:
@@ -68,8 +71,8 @@ def explore(
     seed : callable, optional
         Gets a `Cluster` once, and writes the program's input. A few records are enough.
     outcome : callable, optional
-        Gets the `Run` after its end, and returns the work that was done, as a list in any order. By default the keys
-        and values of the committed records in the topics that the program wrote to.
+        Gets the `Run` after its end, and returns the work that was done, as a list in any order, or as the rows of a
+        data frame. By default the keys and values of the committed records in the topics that the program wrote to.
     expect : {"at_least_once", "at_most_once", "exactly_once"}, default "at_least_once"
         The guarantee to check.
     done : callable, optional
@@ -120,6 +123,7 @@ def explore(
     if workers is None:
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
+    _check_plain(seed=seed, outcome=outcome, done=done, reset=reset)
     if isinstance(trace, str) or not all(map(os.path.exists, trace)):
         raise ValueError(f"trace is {trace!r}: it must be a list of files and folders that exist")
     only = None if schedule is None else parse(schedule)
@@ -134,7 +138,8 @@ def explore(
         if seed is not None:
             seed(seeded)
         launcher.wait_ready()
-        return Explorer(seeded, launcher, folder, Rules(timeout, 10 * timeout, done), options).explore()
+        rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded.admin()))
+        return Explorer(seeded, launcher, folder, rules, options).explore()
 
 
 def replay(
@@ -192,7 +197,7 @@ def replay(
         raise TypeError("ignore and topics must be lists of names, not a str")
     if by not in ("key", "offset"):
         raise ValueError(f'by is {by!r}: it must be "key" or "offset"')
-    rules = Rules(timeout, math.inf, done, traces=False)
+    _check_plain(done=done, reset=reset)
     with ExitStack() as stack:
         folder = _folder(stack)
         programs = {"old": old, "new": new}
@@ -204,6 +209,7 @@ def replay(
             stack.enter_context(recorded)
         if rewind:
             offsets.rewind(recorded.admin())
+        rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded.admin()))
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written: set[str] = set()
         for name, launcher in launchers.items():
@@ -215,6 +221,8 @@ def replay(
             if course.stuck:
                 raise unfinished(f"the {name} version", course)
             written.update(course.written)
+            for reason in early_ends(f"the {name} version", [course]):
+                warnings.warn(f"the replay may be incomplete: {reason}", stacklevel=2)
         if not written:
             raise ExplorationError(
                 "neither version has written to a topic, so there is nothing to compare: "
@@ -229,6 +237,12 @@ def _check_positive(**values: float) -> None:
     for name, value in values.items():
         if not value > 0:
             raise ValueError(f"{name} is {value!r}: it must be more than 0")
+
+
+def _check_plain(**functions: object) -> None:
+    for name, function in functions.items():
+        if inspect.iscoroutinefunction(function):
+            raise TypeError(f"{name} is a coroutine function: it must be a plain function, which may call asyncio.run")
 
 
 def _folder(stack: ExitStack) -> Path:

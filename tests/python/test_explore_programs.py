@@ -6,13 +6,15 @@ import os
 import sqlite3
 import subprocess
 import sys
+import time
+import uuid
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 import pytest
 from aiokafka import AIOKafkaConsumer
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
 
 import shop
 import strandline as sl
@@ -143,3 +145,116 @@ def test_a_replay_matches_records_without_a_key_in_any_order() -> None:
         assert not replay(cluster, old, partial(spreads, shift=1, last=5), ignore=["pid"])
         [row] = replay(cluster, old, partial(spreads, shift=1, last=7), ignore=["pid"]).to_pyarrow().to_pylist()
     assert (row["partition"], row["offset"], row["name"]) == (0, 1, "value")
+
+
+def subscribed(run: Run, config: dict[str, object] | None = None) -> Consumer:
+    consumer = Consumer({**run.config, "group.id": "billing", **(config or {})})
+    consumer.subscribe(["orders"])
+    return consumer
+
+
+def short_job(run: Run, interval: int) -> None:
+    consumer = subscribed(run, {"auto.commit.interval.ms": interval})
+    for _ in range(3):
+        message = consumer.poll(30)
+        shop.save(run, message.value())  # is short
+        if message.offset() == 2:
+            break
+    consumer.close()
+
+
+@pytest.mark.parametrize(("interval", "lost"), [(5000, ["order 0"]), (60_000, [])])
+def test_a_stall_outlasts_the_default_timer_of_a_short_job(interval: int, lost: list[str]) -> None:
+    report = explore(partial(short_job, interval=interval), schedule=at("stall", "is short"), **OPTIONS)
+    assert report.results[0].lost == lost
+    assert any("may be too short" in text for text in report.warnings) == (not lost)
+
+
+def batches(run: Run) -> None:
+    consumer = subscribed(run)
+    while not run.stopping:
+        messages = consumer.consume(10, 0.05)
+        [shop.save(run, message.value()) for message in messages]
+    consumer.close()
+
+
+def test_a_batch_has_a_point_although_its_line_runs_after_idle_polls() -> None:
+    [finding] = explore(batches, kinds=["stall"], **OPTIONS).findings
+    assert (finding.result.verdict, finding.result.schedule[-2:]) == ("lost", "@1")
+
+
+def with_refunds(cluster: sl.Cluster) -> None:
+    shop.three_orders(cluster)
+    with cluster.producer() as producer:
+        producer.send("refunds", "order 9")
+
+
+def reads_refunds_late(run: Run, pause: float) -> None:
+    consumers, begin = [subscribed(run)], time.time() + pause
+    while not run.stopping:
+        if len(consumers) == 1 and time.time() > begin:
+            consumers.append(Consumer({**run.config, "group.id": "refunds"}))
+            consumers[1].subscribe(["refunds"])
+        for consumer in consumers:
+            if message := consumer.poll(0.02):
+                shop.save(run, message.value())
+    for consumer in consumers:
+        consumer.close()
+
+
+def test_a_late_input_is_awaited() -> None:
+    options = {**OPTIONS, "seed": with_refunds, "schedule": "kill-after:OffsetCommit:refunds[0]@1"}
+    report = explore(partial(reads_refunds_late, pause=1.5), **options)
+    assert (report.results[0].verdict, report.warnings) == ("clean", [])
+
+
+def test_a_doubtful_pass_warns(kafka_explore) -> None:
+    options = {"seed": with_refunds, "outcome": lambda run: set(shop.saved(run)), "expect": "at_most_once"}
+    with pytest.warns(UserWarning, match="may have missed a mistake") as caught:
+        kafka_explore(partial(reads_refunds_late, pause=1000), kinds=["lose"], max_runs=1, **options)
+    for reason in ("has not read the records in refunds", "returns a set"):
+        assert any(reason in str(warning.message) for warning in caught)
+
+
+def is_slow_at_the_end(run: Run, last: bytes) -> None:
+    consumer, producer = subscribed(run), Producer(run.producer_config("librdkafka"))
+    producer.list_topics("invoices")
+    while True:
+        if message := consumer.poll(0.05):
+            time.sleep(2 * (message.offset() == 2))
+            producer.produce("invoices", last if message.offset() == 2 else message.value())
+            producer.flush()
+
+
+@pytest.mark.filterwarnings("error:the replay may be incomplete")
+def test_a_replay_waits_for_the_work_after_the_last_commit() -> None:
+    with sl.Cluster() as cluster:
+        shop.three_orders(cluster)
+        assert len(replay(cluster, *(partial(is_slow_at_the_end, last=last) for last in (b"a", b"b")))) == 1
+
+
+def skips_duplicates(run: Run, has_new_group: bool) -> None:
+    consumer = subscribed(run, {"group.id": str(has_new_group and uuid.uuid4()), "enable.auto.commit": False})
+    while not run.stopping:
+        if (message := consumer.poll(0.05)) and (has_new_group or message.value().decode() not in shop.saved(run)):
+            shop.save(run, message.value())
+            consumer.commit(message, asynchronous=False)
+    consumer.close()
+
+
+@pytest.mark.parametrize("has_new_group", [True, False])
+def test_offsets_that_stay_behind_do_not_make_a_program_stuck(has_new_group: bool) -> None:
+    options = {**OPTIONS, "timeout": 4, "schedule": "hold:OffsetCommit:orders[0]@3"}
+    [result] = explore(partial(skips_duplicates, has_new_group=has_new_group), **options).results
+    assert result.verdict == "clean", result
+
+
+def breaks_the_tracer(run: Run) -> None:
+    if shop.saved(run):
+        sys.modules["strandline._explore.records"]._record = None
+    skips_duplicates(run, True)
+
+
+def test_an_error_of_the_explorer_is_no_finding() -> None:
+    with pytest.raises(ExplorationError, match=r"(?s)the explorer has failed.*TypeError"):
+        explore(breaks_the_tracer, schedule="hold:OffsetCommit:orders[0]@1", **OPTIONS)

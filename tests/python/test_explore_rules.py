@@ -4,6 +4,10 @@ from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
 import pytest
 
 import strandline as sl
@@ -12,7 +16,7 @@ from strandline._explore.schedule import KINDS, Commit, Fault, Line, Nth, for_on
 from strandline._explore.server import takes_run
 from strandline._explore.story import Step, of_requests, story
 from strandline._explore.traffic import EXPLORER, Input, Traffic
-from strandline.explore import Run
+from strandline.explore import Run, explore
 from strandline.requests import Request
 
 
@@ -167,3 +171,53 @@ def test_only_records_without_an_order_are_paired() -> None:
     assert comparison.pairs(records(b"ab"), records(b"ba"), ["at.ms"]) == {}
     assert comparison.pairs(records(b"ba", b"ac"), records(b"abd"), ["value.at.ms"]) == {0: 1, 1: 0}
     assert comparison.pairs(records(b"b", b"a"), records(b"ab"), []) == {0: 1}
+
+
+def test_the_name_of_a_file_may_have_a_plus() -> None:
+    schedule = (Fault("kill", Line("a6 + b.py", 3, 1)), Fault("stall", Line("c + kill:d.py", 4, 2, True)))
+    assert parse(name_of(schedule)) == schedule
+
+
+def test_the_items_of_a_table_are_its_rows() -> None:
+    for table in (pd.DataFrame, pl.DataFrame, pa.table):
+        assert len(judge.without(*(judge.items_of(table({"id": ids})) for ids in ([1, 2, 3], [3])))) == 2
+    for column in (pd.Series, pl.Series, pa.array, np.array, iter):
+        assert judge.items_of(column([1, 1])) == [1, 1]
+    assert judge.items_of(np.array([[1, 2]])) == [[1, 2]]
+    assert judge.items_of(pd.Series(["a", "a"], name="id").groupby(pd.Series([7, 7], name="n")).size()) == [(7, 2)]
+
+
+@pytest.mark.parametrize("work", [None, 3, "ab", b"ab", bytearray(b"ab"), {"a": 1}, np.array("ab"), np.int64(3)])
+def test_an_outcome_without_items_is_refused(work: object) -> None:
+    with pytest.raises(TypeError, match="it must return a list"):
+        judge.items_of(work)
+
+
+def test_a_callback_that_would_never_be_awaited_is_refused() -> None:
+    async def done(run: Run) -> None: ...
+
+    with pytest.raises(TypeError, match="done is a coroutine function"):
+        explore(["true"], done=done)
+
+
+def test_a_line_of_idle_polls_is_a_point_while_it_has_a_record() -> None:
+    runs = [[Line("/a.py", 1, idle), Line("/a.py", 1, 1, True), Line("/a.py", 2, 1)] for idle in (4, 5)]
+    points = search.common(runs)
+    assert (list(map(str, points.points)), points.varying) == (["a.py:1@1", "a.py:2#1"], [])
+    assert search.covers_work(points, runs)
+    runs = [run[::2] for run in runs]
+    assert not search.covers_work(search.common(runs), runs)
+
+
+def test_a_request_in_the_millisecond_of_a_kill_comes_before_it() -> None:
+    commits = of_requests([row(1, "OffsetCommit", offset=1)], [], True, [1.0005])
+    assert story([Step(1.0005, "fault", "killed"), *commits]) == ["the program commits offset 1", "killed"]
+
+
+def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
+    traffic, usual = Traffic(), frozenset({Input("fixed", "orders", 0, False)})
+    traffic.add([row(1, "OffsetFetch", group_id="first"), row(3, "OffsetFetch", group_id="second")])
+    assert {known.group_id for known in traffic.current_inputs(usual, 2, True)} == {"fixed", "second"}
+    assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"second"}
+    traffic.add([row(4, "OffsetFetch", group_id="fixed")])
+    assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"fixed", "second"}

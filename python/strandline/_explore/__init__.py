@@ -9,9 +9,11 @@
 | `story`, `report` | the steps of a run as sentences, and the results; pure |
 | `explorer` | runs the schedules side by side, and repeats what it finds |
 | `trial` | supervises one run: starts the program, applies the faults, and decides when the run has ended |
+| `rules` | how runs are supervised, as learned from the runs without faults; pure |
 | `offsets` | reads and changes groups and transactions for a run |
 | `comparison` | compares what the two versions of a replay wrote |
 | `launcher`, `server` | the test's side of the fork server, and the server |
 | `tracer`, `run` | in the program's process: counts lines and stops at one; the program's argument |
+| `records` | in the program's process: follows which functions are working on a record |
 | `tasks` | in the program's process: stalls one task of asyncio |
 """

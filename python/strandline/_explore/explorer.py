@@ -6,17 +6,19 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._explore import judge, search
 from strandline._explore.report import ExplorationError, Finding, Report, Result, hint
-from strandline._explore.schedule import KINDS, Line, name_of
-from strandline._explore.trial import Cancelled, Course, Rules, Trial
+from strandline._explore.rules import Course, Rules, early_ends, learned
+from strandline._explore.schedule import AT_LINES, KINDS, Line, name_of
+from strandline._explore.trial import Trial
 
 if TYPE_CHECKING:
     from strandline._explore.judge import Expectation
@@ -90,6 +92,8 @@ class Explorer:
         self._cancelled = threading.Event()
         self._report = Report(options.expect)
         self._expected: list[object] = []
+        self._covers_work = False
+        self._is_outcome_a_set = False
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
@@ -103,11 +107,25 @@ class Explorer:
         finally:
             self._cancelled.set()
             self._pool.shutdown(cancel_futures=True)
+        self._warn()
         self._report.seconds = time.monotonic() - began
         return self._report
 
     def _play(self, schedule: Schedule, linger: float = 0.0) -> _Played:
-        rules = replace(self._rules, linger=linger)
+        def done(run: Run) -> object:
+            with judging():
+                return self._rules.done and self._rules.done(run)
+
+        @contextmanager
+        def judging() -> Iterator[None]:
+            try:
+                yield
+            except Exception as error:
+                if not schedule:
+                    raise
+                raise _unjudged(schedule, trial.story(), error) from error
+
+        rules = replace(self._rules, linger=linger, done=done if self._rules.done else None)
         with ExitStack() as stack:
             folder = tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True)
             path = Path(stack.enter_context(folder))
@@ -115,22 +133,43 @@ class Explorer:
             trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, rules, self._cancelled)))
             if self._options.reset is not None:
                 self._options.reset(trial.run)
-            try:
-                course = trial.play(schedule)
+            course = trial.play(schedule)
+            if course.has_yielded:
+                # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
+                with suppress(Exception):
+                    if not judge.without(self._expected, work := self._work(trial.run, course)):
+                        return _Played(schedule, replace(course, stuck=""), work)
+            with judging():
                 return _Played(schedule, course, [] if course.stuck else self._work(trial.run, course))
-            except Exception as error:
-                if not schedule or isinstance(error, Cancelled | ExplorationError):
-                    raise
-                raise _unjudged(schedule, trial.story(), error) from error
 
     def _work(self, run: Run, course: Course) -> list[object]:
         if self._options.outcome is None:
             messages = (message for topic in course.written for message in run.messages(topic))
             return [Written(message.topic, message.key, message.value) for message in messages]
         work = self._options.outcome(run)
-        if isinstance(work, str | bytes | Mapping) or not isinstance(work, Iterable):
-            raise TypeError(f"outcome returns a {type(work).__name__}: it must return a list of the work that was done")
-        return list(work)
+        self._is_outcome_a_set |= isinstance(work, AbstractSet)
+        return judge.items_of(work)
+
+    def _warn(self) -> None:
+        """Add what makes a report without findings doubtful."""
+        options, results, warnings = self._options, self._report.results, self._report.warnings
+        if self._is_outcome_a_set and options.expect != "at_least_once":
+            warnings.append("outcome returns a set, which cannot show work that is done twice: return a list")
+        is_stalled = any(result.schedule.startswith("stall:") for result in results)
+        has_timer = any(step.endswith("in the background") for result in results for step in result.story)
+        if self._rules.hides_timer and is_stalled and not has_timer:
+            warnings.append(
+                f"a stall of {self._rules.commit_interval:.1f} s may be too short, because no timer of the client has "
+                "committed in any run: if it has auto-commit, shorten auto.commit.interval.ms, as run.config does"
+            )
+        if options.schedule is None and not self._covers_work and any(kind in AT_LINES for kind in options.kinds):
+            advice = "keep the polled records in a variable, and name installed packages in trace="
+            warnings.append(
+                "no line that works on a record is a point, so a loss by auto-commit cannot show: "
+                + ("pass a function instead of a command" if self._launcher.is_command else advice)
+            )
+        if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
+            warnings.append(f"{missed} of {len(results)} schedules have not reached their points")
 
     def _learn(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
@@ -155,14 +194,9 @@ class Explorer:
             )
         courses = [played.course for played in plain]
         points = search.common([course.points for course in courses])
-        self._rules = replace(
-            self._rules,
-            quiet=max(self._rules.quiet, 0.1 + 1.25 * min(course.longest_pause for course in courses)),
-            commit_interval=0.1 + 1.1 * min(course.until_commit for course in courses),
-            inputs=frozenset().union(*(course.inputs for course in courses)),
-            steady=points.steady,
-            reaches_end=all(course.reaches_end for course in courses),
-        )
+        self._rules = learned(self._rules, courses, points.steady)
+        self._covers_work = search.covers_work(points, [course.points for course in courses])
+        self._report.warnings += early_ends("the program", courses)
         return points
 
     def _search(self, points: search.Points) -> None:
@@ -218,6 +252,8 @@ class Explorer:
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
             report.not_tried.append(f"{len(waiting)} of {len(schedules)} {what}, because {reason}")
+            if not is_found and len(schedules[0]) == 1:
+                report.warnings.append(f"max_runs={options.max_runs} leaves out {len(waiting)} single faults")
         return [played for played, result in ordered if played.course.is_reached and not self._fails(result)]
 
     def _confirm(self, suspects: list[tuple[_Played, Result]]) -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from numbers import Number
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 Expectation: TypeAlias = Literal["at_least_once", "at_most_once", "exactly_once"]
 Verdict: TypeAlias = Literal["clean", "lost", "doubled", "stuck", "not reached"]
@@ -34,6 +34,23 @@ def _key(item: object) -> Hashable:
             "return hashable values, or lists, dicts and dataclasses of them"
         )
     return item
+
+
+def items_of(work: Any) -> list[object]:
+    """Return the items of an outcome. Those of a table are its rows, although iterating it returns its columns."""
+    kind = type(work)
+    if hasattr(kind, "reset_index") and hasattr(kind, "iloc"):
+        # An index of pandas counts if it has a name, as after `groupby`. Otherwise it only numbers the rows.
+        is_named = any(name is not None for name in work.index.names)
+        rows = list(work.itertuples(index=False, name=None)) if work.ndim == 2 else work.tolist()
+        return list(zip(work.index.tolist(), rows, strict=True)) if is_named else list(rows)
+    if not isinstance(work, str | bytes | bytearray | memoryview | Mapping):
+        # These are the methods of polars, Arrow and numpy.
+        method = next((name for name in ("to_dicts", "to_pylist", "to_list", "tolist") if hasattr(kind, name)), None)
+        items = getattr(work, method)() if method else work
+        if isinstance(items, Iterable) and not isinstance(items, str | bytes) and not hasattr(type(items), "columns"):
+            return list(items)
+    raise TypeError(f"outcome returns a {kind.__name__}: it must return a list of the work that was done")
 
 
 def without(items: Iterable[object], others: Iterable[object]) -> list[object]:

@@ -164,6 +164,8 @@ class Instance:
         """Start it, with a fault at a line; the names of its files begin with `prefix`."""
         self._launcher = launcher
         self._events, self._output, self._stop = (prefix.with_suffix(end) for end in (".events", ".output", ".stop"))
+        self._work = prefix.with_suffix(".work")
+        self._work.touch()
         self._events.touch()
         self._output.touch()
         self._read = 0
@@ -180,7 +182,8 @@ class Instance:
             bootstrap_servers=run.bootstrap_servers,
             folder=str(run.folder),
             schema_registry_url=run.schema_registry_url,
-            fault=str(fault) if fault else None,
+            work=str(self._work),
+            fault=fault,
             traces=traces,
         )
 
@@ -188,6 +191,11 @@ class Instance:
     def gets_sigterm(self) -> bool:
         """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
         return not self._reads_stopping
+
+    @property
+    def has_record(self) -> bool:
+        """Whether one of its functions is working on a record. For a command that is not known."""
+        return self._work.read_bytes() == b"1"
 
     def poll(self) -> list[dict[str, Any]]:
         """Read its new events, and return them."""
@@ -200,6 +208,8 @@ class Instance:
         events = [json.loads(line) for line in lines]
         for event in events:
             self._reads_stopping |= event["event"] == "reads stopping"
+            if event["event"] == "error":
+                raise ExplorationError(f"the explorer has failed, which is no fault of the program:\n{event['text']}")
             if event["event"] == "exit":
                 self.exit_code = event["code"]
         self.events += events

@@ -16,7 +16,7 @@ class ExplorationError(RuntimeError):
     """The program cannot be explored.
 
     Without any fault it fails, does not finish, or does different work each time. Or `outcome` or `done` raises an
-    exception after a fault.
+    exception after a fault, or the explorer itself fails.
     """
 
 
@@ -92,6 +92,8 @@ class Report:
         One for each schedule that was tried.
     not_tried : list of str
         What was left out, and why.
+    warnings : list of str
+        What makes a report without findings doubtful, such as a seeded topic that was never read.
     seconds : float
         How long it took.
     """
@@ -101,6 +103,7 @@ class Report:
     doubts: list[Finding] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
     not_tried: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     seconds: float = 0.0
 
     def check(self) -> None:
@@ -122,7 +125,8 @@ class Report:
         counts = Counter(result.verdict for result in self.results)
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common())
         lines.append(f"tried {len(self.results)} schedules in {self.seconds:.1f} s: {verdicts}")
-        return "\n".join([*lines, *(f"not tried: {text}" for text in self.not_tried)])
+        lines += [f"not tried: {text}" for text in self.not_tried]
+        return "\n".join([*lines, *(f"warning: {text}" for text in self.warnings if not self.findings)])
 
 
 def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:

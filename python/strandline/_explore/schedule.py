@@ -3,6 +3,7 @@
 | name | point |
 |---|---|
 | `billing.py:23#2` | before line 23 runs for the second time |
+| `billing.py:23@2` | the same, but passes without a record, as after idle polls, do not count |
 | `Produce#2` | the second request of this API |
 | `OffsetCommit:orders[0]@2` | the first request that commits offset 2 of this partition, or a later one |
 
@@ -26,14 +27,18 @@ WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffse
 
 
 class Line(NamedTuple):
-    """The moment before a line runs for the time `number`; `file` is the end of its path."""
+    """The moment before a line runs for the time `number`; `file` is the end of its path.
+
+    With `has_record`, only the passes count during which the program works on a record.
+    """
 
     file: str
     line: int
     number: int
+    has_record: bool = False
 
     def __str__(self) -> str:
-        return f"{self.file}:{self.line}#{self.number}"
+        return f"{self.file}:{self.line}{'@' if self.has_record else '#'}{self.number}"
 
 
 class Nth(NamedTuple):
@@ -81,7 +86,8 @@ def name_of(schedule: Schedule) -> str:
 
 def parse(text: str) -> Schedule:
     """Return the schedule with this name."""
-    return tuple(_fault(part.strip()) for part in text.split(" + "))
+    # The name of a file may have " + " too, but a fault ends with its number.
+    return tuple(_fault(part.strip()) for part in re.sub(r"([#@]\d+) +\+ ", "\\1\0", text).split("\0"))
 
 
 def _fault(text: str) -> Fault:
@@ -90,8 +96,8 @@ def _fault(text: str) -> Fault:
     if kind is None:
         raise ValueError(f"the schedule has {text!r}: a fault must begin with one of {', '.join(KINDS)}, and a colon")
     if kind in AT_LINES:
-        if found := re.fullmatch(r"(.+):(\d+)#([1-9]\d*)", point):
-            return Fault(kind, Line(found[1], int(found[2]), int(found[3])))
+        if found := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
+            return Fault(kind, Line(found[1], int(found[2]), int(found[4]), found[3] == "@"))
         raise ValueError(f'the schedule has {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
     if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
         return Fault(kind, Nth(found[1], int(found[2])))

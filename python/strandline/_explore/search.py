@@ -19,15 +19,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# The program reports a line this many times. A line that reaches the limit is no point.
+# The program reports a line this many times. A line that reaches the limit is no steady line.
 MOST_HITS = 50
+# Of the other lines, this many passes with a record are points.
+MOST_WITH_RECORD = 3
 
 
 class Points(NamedTuple):
     """The points that all runs without faults have in common.
 
-    `files` has the short name of each traced file, `steady` the lines that are points, and `varying` the names of the
-    lines and requests that are none.
+    `files` has the short name of each traced file, `steady` the lines that run equally often, and `varying` the names
+    of the lines and requests that are no points.
     """
 
     points: list[Point]
@@ -50,32 +52,43 @@ def short_names(paths: Collection[str]) -> dict[str, str]:
 def common(runs: Sequence[Sequence[Point]]) -> Points:
     """Return the points of the runs without faults, whose lines have whole paths.
 
-    A line counts if it runs equally often in all of them, which leaves out idle polls.
+    A line counts if it runs equally often in all of them, which leaves out idle polls. Of the other lines, the passes
+    with a record count.
     """
-    lines = [[point for point in run if isinstance(point, Line)] for run in runs]
+    lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
+    shared = set(runs[0]).intersection(*runs)
+    working = {point[:2] for point in shared if isinstance(point, Line) and point.has_record}
     last = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
     known = sorted(set(chain.from_iterable(last)))
     steady = frozenset(
         line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MOST_HITS
     )
-    files = short_names({file for file, _ in known})
-    varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady]
+    files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
+    varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
     points: list[Point] = []
     for point in dict.fromkeys(chain.from_iterable(runs)):
-        if isinstance(point, Nth) and not all(point in run for run in runs):
+        if isinstance(point, Nth) and point not in shared:
             varying.append(str(point))
-        else:
+        elif point in shared or not (isinstance(point, Line) and point.has_record):
             points.append(point)
     return Points(named(points, files, steady), files, steady, varying)
 
 
 def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
-    """Return the requests, and the steady lines with the short names of their files."""
+    """Return the requests, the steady lines, and the other lines' passes with a record; files get short names."""
     return [
         point._replace(file=files[point.file]) if isinstance(point, Line) else point
         for point in points
-        if not isinstance(point, Line) or (point.file, point.line) in steady
+        if not isinstance(point, Line) or (point.file in files and (point[:2] in steady) != point.has_record)
     ]
+
+
+def covers_work(points: Points, runs: Sequence[Sequence[Point]]) -> bool:
+    """Return whether a line that works on a record is a point, unlike one that only closes a client."""
+    lines = (point for run in runs for point in run if isinstance(point, Line) and point.has_record)
+    return any(point[:2] in points.steady for point in lines) or any(
+        isinstance(point, Line) and (point.has_record or point.number > 1) for point in points.points
+    )
 
 
 def singles(points: Iterable[Point], kinds: Collection[Kind]) -> list[Fault]:
@@ -83,7 +96,7 @@ def singles(points: Iterable[Point], kinds: Collection[Kind]) -> list[Fault]:
     passes: Counter[object] = Counter()
     rounds: dict[int, dict[Kind, list[Fault]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
     for point in points:
-        source = point[:3] if isinstance(point, Commit) else point[:-1]
+        source = point[:3] if isinstance(point, Commit) else point[:2] if isinstance(point, Line) else point.api
         passes[source] += 1
         for kind in kinds:
             if (kind in AT_LINES) == isinstance(point, Line):

@@ -27,9 +27,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from strandline._explore.records import Work
 from strandline._explore.run import Run
-from strandline._explore.schedule import parse
-from strandline._explore.tracer import Tracer, emit
+from strandline._explore.schedule import Fault, Line
+from strandline._explore.tracer import Tracer, emit, give_up
 
 # Set in the server and its children.
 INSIDE = "STRANDLINE_EXPLORED"
@@ -198,12 +199,18 @@ def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server:
         if not has_read.is_set():
             has_read.set()
             emit(events, "reads stopping")
+            if not order["traces"]:
+                # The program ends its work by itself, so there is no need to follow it.
+                sys.settrace(None)
         return os.path.exists(order["stop"])
 
-    run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
-    arguments = [run] if takes_run(program) else []
-    if order["traces"]:
-        Tracer(events, traced, parse(order["fault"])[0] if order["fault"] else None).start()
+    try:
+        run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
+        arguments = [run] if takes_run(program) else []
+        fault = Fault(order["fault"][0], Line(*order["fault"][1])) if order["fault"] else None
+        Tracer(events, traced, fault, Work(os.open(order["work"], os.O_WRONLY)), order["traces"]).start()
+    except Exception:
+        give_up(events)
     try:
         result = program(*arguments)
         if inspect.iscoroutine(result):

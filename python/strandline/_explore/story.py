@@ -43,11 +43,18 @@ def _action(row: Request, has_one_input: bool) -> str | None:
     return f"is {row.api}" if row.fault else None
 
 
-def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
-    """Return the steps for the program's writes; `stalls` are the times during which it was slow."""
+def of_requests(
+    rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool, halts: Sequence[float] = ()
+) -> list[Step]:
+    """Return the steps for the program's writes.
+
+    `stalls` are the times during which it was slow, and `halts` those of its faults at lines.
+    """
     steps: list[Step] = []
     for row in rows:
         action, time = _action(row, has_one_input), moment(row)
+        # The broker's times are whole milliseconds. A request in the millisecond of a halt was sent before it.
+        time = next((halt - 1e-6 for halt in halts if row.time / 1000 <= halt <= time), time)
         # A request that waits after a held one has had no effect.
         if action is None or not (row.done or row.fault):
             continue

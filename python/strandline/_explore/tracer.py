@@ -13,32 +13,31 @@ import sys
 import sysconfig
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+import traceback
+from collections import Counter
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from strandline._explore import tasks
 from strandline._explore.schedule import Line
-from strandline._explore.search import MOST_HITS
+from strandline._explore.search import MOST_HITS, MOST_WITH_RECORD
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import FrameType
 
+    from strandline._explore.records import Work
     from strandline._explore.schedule import Fault
-
-# The records of the clients, by the first part of their module and the name of their class.
-_RECORDS = {
-    ("cimpl", "Message"),
-    ("confluent_kafka", "Message"),
-    ("aiokafka", "ConsumerRecord"),
-    ("kafka", "ConsumerRecord"),
-    ("strandline", "Message"),
-    ("strandline", "Job"),
-}
 
 
 def emit(descriptor: int, event: str, **values: object) -> None:
     """Append an event to the file that the test reads. One write keeps the lines of several processes apart."""
     os.write(descriptor, json.dumps({"event": event, "time": time.time(), **values}).encode() + b"\n")
+
+
+def give_up(descriptor: int) -> NoReturn:
+    """Report the current exception as the explorer's own, and end before the program can catch it."""
+    emit(descriptor, "error", text=traceback.format_exc())
+    os._exit(1)
 
 
 def _libraries() -> tuple[str, ...]:
@@ -49,25 +48,13 @@ def _libraries() -> tuple[str, ...]:
     return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders)
 
 
-def _record(value: object) -> str | None:
-    """Return the partition and the offset if a value is a record of a client, or a list of them."""
-    kind = type(value)
-    if isinstance(value, list) and kind is list and value and not isinstance(value[0], list):
-        first, more = _record(value[0]), len(value) - 1
-        return first and (f"{first} and {more} more" if more else first)
-    if (str(kind.__module__).partition(".")[0], kind.__name__) not in _RECORDS:
-        return None
-    parts = [getattr(value, name) for name in ("topic", "partition", "offset")]
-    topic, partition, offset = (part() if callable(part) else part for part in parts)
-    return f"{topic}[{partition}] offset {offset}" if isinstance(offset, int) and offset >= 0 else None
-
-
 class Tracer:
     """Traces the files outside the installed packages, and the files and folders in `also`."""
 
-    def __init__(self, events: int, also: Sequence[str], fault: Fault | None) -> None:
-        """Report to the file descriptor `events`."""
-        self._events = events
+    def __init__(self, events: int, also: Sequence[str], fault: Fault | None, work: Work, reports: bool) -> None:
+        """Report to the file descriptor `events`. Without `reports`, only `work` gets the lines."""
+        self._events, self._work, self._reports = events, work, reports
+        self._with_record: Counter[tuple[str, int]] = Counter()
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
         self._libraries = _libraries()
@@ -101,21 +88,45 @@ class Tracer:
         is_named = any(path == other or path.startswith(os.path.join(other, "")) for other in self._also)
         return is_named or not path.startswith(self._libraries)
 
-    def _line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
+    def _line(self, frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
         # A process that the program forks has no points.
-        if event != "line" or os.getpid() != self._pid:
+        if os.getpid() != self._pid:
             return self._line
+        try:
+            if event == "line":
+                self._at_line(frame)
+            elif event == "return":
+                self._work.leave(frame)
+            elif event == "exception":
+                self._work.raised(frame, argument[0])
+        except Exception as error:
+            # The program's signal handlers and its recursion can raise an exception here too.
+            files = (inner.f_code.co_filename for inner, _ in traceback.walk_tb(error.__traceback__))
+            if isinstance(error, RecursionError) or any(map(self._selects, files)):
+                raise
+            give_up(self._events)
+        return self._line
+
+    def _at_line(self, frame: FrameType) -> None:
         file, line = key = frame.f_code.co_filename, frame.f_lineno
         number = self._hits[key] = self._hits.get(key, 0) + 1
-        if number <= MOST_HITS:
-            for record in filter(None, map(_record, list(frame.f_locals.values()))):
-                if record not in self._records:
-                    self._records.add(record)
-                    emit(self._events, "poll", record=record)
-            emit(self._events, "line", file=file, line=line, number=number)
+        records = self._work.line(frame, number)
+        if not self._reports:
+            return
+        for record in records:
+            if record not in self._records and len(self._records) < 10 * MOST_HITS:
+                self._records.add(record)
+                emit(self._events, "poll", record=record)
+        passes = [(number, False)]
+        if self._work.has_record(frame):
+            self._with_record[key] += 1
+            passes.append((self._with_record[key], True))
+        for count, has_record in passes:
+            if count <= (MOST_WITH_RECORD if has_record else MOST_HITS):
+                emit(self._events, "line", file=file, line=line, number=count, has_record=has_record)
         if (fault := self._fault) and isinstance(point := fault.point, Line):
             is_file = file == point.file or file.endswith(f"/{point.file}")
-            if is_file and (line, number) == (point.line, point.number):
+            if is_file and line == point.line and (point.number, point.has_record) in passes:
                 self._fault = None
                 self._apply(fault, frame)
         if self._slow_task is not None and tasks.awaiting(frame) is self._slow_task:
@@ -124,7 +135,6 @@ class Tracer:
             if callee is None or not self._selects(callee):
                 self._slow_task = None
                 tasks.stall()
-        return self._line
 
     def _apply(self, fault: Fault, frame: FrameType) -> None:
         task = tasks.awaiting(frame) if fault.kind == "stall" else None

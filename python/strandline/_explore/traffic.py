@@ -41,7 +41,10 @@ class Traffic:
         self.start = 0
         self.groups: set[str] = set()
         self.has_transactions = False
+        self.last_produce = -1
         self._requests: dict[int, list[Request]] = {}
+        # When each group was first and last named in a request.
+        self._used: dict[str, tuple[float, float]] = {}
         self._fetches: list[float] = []
         self._fetched: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
@@ -70,11 +73,15 @@ class Traffic:
         self.has_transactions |= row.transactional_id is not None
         if row.group_id is not None:
             self.groups.add(row.group_id)
+            first, last = self._used.get(row.group_id, (moment(row), 0.0))
+            self._used[row.group_id] = first, max(last, moment(row))
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
                 self._fetched.add((row.topic, row.partition))
             elif row.group_id is not None and row.api in (*COMMITS, "OffsetFetch", "ShareFetch"):
                 self._inputs.add(Input(row.group_id, row.topic, row.partition, row.api == "ShareFetch"))
+        if row.api == "Produce":
+            self.last_produce = max(self.last_produce, row.number)
         if row.api == "OffsetCommit":
             self._news.add((row.group_id, row.topic, row.partition, row.offset, row.error))
         elif row.api in WRITES or row.api == "SyncGroup" or (row.api in _FETCHES and row.records):
@@ -88,6 +95,25 @@ class Traffic:
             for topic, partition in self._fetched
             if topic == known.topic
         }
+
+    def current_inputs(self, usual: frozenset[Input], since: float, has_new_groups: bool) -> frozenset[Input]:
+        """Return the inputs, without those of groups that the instance that started at `since` has replaced.
+
+        `usual` are those of the groups that all runs without faults have. If these runs had no other groups, a usual
+        id may still be one that changes slowly, such as the time.
+        """
+        inputs = usual | self.inputs()
+        usual_groups = {known.group_id for known in usual}
+        new = {group for group, (first, _) in self._used.items() if first >= since} - usual_groups
+        taken = {known.topic for known in inputs if known.group_id in new}
+        kept = new | {
+            group for group in usual_groups if has_new_groups or self._used.get(group, (0.0, 0.0))[1] >= since
+        }
+        return frozenset(known for known in inputs if known.group_id in kept or known.topic not in taken)
+
+    def topics(self) -> set[str]:
+        """Return the topics that the program has read or written."""
+        return {*(topic for topic, _ in self._fetched), *(known.topic for known in self._inputs), *self.written()}
 
     def written(self) -> list[str]:
         """Return the topics that the program has written to."""
@@ -109,6 +135,10 @@ class Traffic:
     def first_commit(self) -> float | None:
         """Return when the program first committed an offset after a record, outside a transaction."""
         return next((moment(row) for row in self.writes() if row.api == "OffsetCommit" and row.offset), None)
+
+    def commits_since(self, since: float) -> bool:
+        """Return whether the program has committed an offset after this time, outside a transaction."""
+        return any(row.api == "OffsetCommit" and row.offset and moment(row) > since for row in self.writes())
 
     def points(self, since: float, until: float) -> list[tuple[float, Point]]:
         """Return the requests of the instance that ran between these times as points, each with its time."""

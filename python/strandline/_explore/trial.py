@@ -1,7 +1,8 @@
 """Supervises one run: starts the program, applies the faults of a schedule, and decides when the run has ended.
 
 Silence is not the end. A run ends when the program's groups have committed their inputs to the end, and the program has
-then stopped by itself. After a kill or a failure the program is started again, as a supervisor would do it.
+then stopped. Offsets do not show work after a commit, or an input that is opened late, so the stop waits for those too.
+After a kill or a failure the program is started again, as a supervisor would do it.
 """
 
 from __future__ import annotations
@@ -10,12 +11,12 @@ import linecache
 import math
 import signal
 import time
-from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from strandline._explore import offsets
 from strandline._explore.launcher import Instance
+from strandline._explore.rules import Course, Rules
 from strandline._explore.run import Run
 from strandline._explore.schedule import Commit, Line, for_one_instance
 from strandline._explore.story import Step, of_requests, story
@@ -39,6 +40,8 @@ _BEFORE_STOP = 0.1
 _BEFORE_SIGTERM = 0.5
 # How long an idle program gets for what no offset shows: for `done`, or to take over from a zombie.
 _GRACE = 2.0
+# How long a finished program gets to begin with a seeded topic that it has not read.
+_LATE_INPUT = 3.0
 _RESTARTS = 5
 # The names of the faults in the broker's list of requests.
 _LABELS = {"hold": "held", "kill-after": "response held", "lose": "response lost"}
@@ -50,47 +53,6 @@ class Cancelled(Exception):
 
 class _Stuck(Exception):
     """The run cannot end; the argument says why."""
-
-
-@dataclass(frozen=True)
-class Rules:
-    """How runs are supervised. The runs without faults provide the fields from `quiet` on."""
-
-    timeout: float
-    """After this many seconds without progress a run is stuck."""
-    longest: float
-    """A run that makes progress for this long is stuck too."""
-    done: Callable[[Run], object] | None = None
-    traces: bool = True
-    linger: float = 0.0
-    """How much longer than needed the program is idle before it is stopped."""
-    quiet: float = 0.3
-    """How long the client's timers need for what they do in the background."""
-    commit_interval: float = 0.0
-    """How long the client's timer for commits needs at most."""
-    inputs: frozenset[Input] = frozenset()
-    steady: frozenset[tuple[str, int]] = frozenset()
-    """The lines that do work, unlike those of idle polls."""
-    reaches_end: bool = False
-    """Whether the program commits its inputs to the end."""
-
-
-@dataclass
-class Course:
-    """What happened in a run, apart from its outcome."""
-
-    stuck: str = ""
-    """Why it has not ended, if so."""
-    is_reached: bool = True
-    story: list[str] = field(default_factory=list)
-    points: list[Point] = field(default_factory=list)
-    """The points after its last fault, with whole paths."""
-    inputs: frozenset[Input] = frozenset()
-    written: list[str] = field(default_factory=list)
-    reaches_end: bool = False
-    longest_pause: float = 0.0
-    until_commit: float = 0.0
-    """The time from the start to the first commit. Unlike a pause, it includes a whole interval of a commit timer."""
 
 
 class Trial:
@@ -117,6 +79,9 @@ class Trial:
         self._steps: list[Step] = []
         self._stalls: list[tuple[float, float]] = []
         self._progress: list[float] = []
+        self._halts: list[float] = []
+        self._pace = rules.pace
+        self._is_cut = False
         self._last_fault = 0.0
         self._has_faults = False
         self._failures = 0
@@ -136,7 +101,7 @@ class Trial:
         """Run the program with these faults to its end."""
         self._pending, self._has_faults = list(schedule), bool(schedule)
         self._broker.record_requests()
-        stuck = ""
+        stuck, has_yielded = "", False
         try:
             self._start()
             while not self._step():
@@ -146,6 +111,7 @@ class Trial:
                 self._wait(lambda: not offsets.has_open_transactions(self._admin))
         except _Stuck as reason:
             stuck = self._explain(str(reason))
+            has_yielded = self._yields()
         started = self._instances[0].started
         first_fetch = self._traffic.first_fetch(0.0) or math.inf
         moments = [at for at in self._progress if first_fetch <= at < (self._instances[0].stopped or math.inf)]
@@ -159,11 +125,44 @@ class Trial:
             reaches_end=not schedule and self._is_at_end(),
             longest_pause=max((later - earlier for earlier, later in pairwise(moments)), default=0.0),
             until_commit=(self._traffic.first_commit() or started) - started,
+            hides_timer=not schedule and self._hides_timer(),
+            pace=self._pace,
+            unread=self._unread(),
+            is_cut=self._is_cut,
+            has_yielded=has_yielded,
         )
 
     def story(self) -> list[str]:
         """Return what has happened so far."""
-        return story([*self._steps, *of_requests(self._traffic.writes(), self._stalls, len(self._inputs()) == 1)])
+        requests = of_requests(self._traffic.writes(), self._stalls, len(self._inputs()) == 1, self._halts)
+        return story([*self._steps, *requests])
+
+    def _yields(self) -> bool:
+        """Return whether a stuck program ends at `run.stopping`. It may have skipped a duplicate without a commit."""
+        current = self._instances[-1]
+        is_polling = self._living() == [current] and not (current.gets_sigterm or current.stopped)
+        if not (self._has_faults and is_polling) or self._traffic.has_transactions:
+            return False
+        current.stop()
+        until = time.time() + _GRACE
+        while current.exit_code is None and time.time() < until and not self._cancelled.wait(_TICK):
+            current.poll()
+        return current.exit_code == 0
+
+    def _hides_timer(self) -> bool:
+        """Return whether the client may have a timer for commits that was never due, because the program was short."""
+        instance, first = self._instances[0], self._traffic.first_commit()
+        if self._traffic.has_transactions or all(known.is_queue for known in self._inputs()):
+            return False
+        if first is None:
+            return True
+        if first < (instance.stopped or 0.0) or self._traffic.first_fetch(first + 0.3) is not None:
+            return False
+        # The time of a request is only exact to a millisecond.
+        lines = [event for event in instance.events if event["event"] == "line"]
+        running = [event for event in lines if event["time"] < first - 0.001][-1:]
+        running += [event for event in lines if first - 0.001 <= event["time"] <= first]
+        return not any("commit(" in linecache.getline(event["file"], event["line"]) for event in running)
 
     def _step(self) -> bool:
         """Look at the run once, and act. Return whether it has ended."""
@@ -194,7 +193,10 @@ class Trial:
         self._launcher.check()
         # Events are read first, so that the requests before an exit are known with it.
         events = [event for instance in self._instances for event in instance.poll()]
+        produced = self._traffic.last_produce
         has_progress = self._traffic.add(self._broker.requests(self._traffic.start))
+        if self._traffic.last_produce > produced and not self._has_faults and self._traffic.first_fetch(0.0):
+            self._pace = max(self._pace, self._idle())
         for event in events:
             if event["event"] == "poll":
                 self._steps.append(Step(event["time"], "poll", f"poll returns {event['record']}"))
@@ -202,7 +204,10 @@ class Trial:
             has_progress |= is_work or event["event"] in ("poll", "fault", "exit")
         if has_progress:
             self._progress.append(time.time())
-        if self._idle() > self._rules.timeout + max(self._rules.quiet, self._rules.commit_interval):
+        # While the explorer delays the stop of a finished program, that program is not stuck.
+        is_waiting = self._finished_since is not None and self._instances[-1].stopped is None
+        slack = max(self._rules.quiet, self._rules.commit_interval)
+        if self._idle() > self._rules.timeout + slack and not is_waiting:
             raise _Stuck(f"it has made no progress for {self._rules.timeout:g} s")
         if time.time() - self._began > self._rules.longest:
             raise _Stuck(f"it has not finished after {self._rules.longest:g} s")
@@ -223,7 +228,13 @@ class Trial:
         return [instance for instance in self._instances if instance.exit_code is None]
 
     def _inputs(self) -> frozenset[Input]:
-        return self._rules.inputs | self._traffic.inputs()
+        if not self._has_faults:
+            return frozenset(self._traffic.inputs())
+        since = self._instances[-1].started if self._instances else 0.0
+        return self._traffic.current_inputs(self._rules.inputs, since, self._rules.has_new_groups)
+
+    def _unread(self) -> frozenset[str]:
+        return frozenset() if self._rules.done else self._rules.seeded - self._traffic.topics()
 
     def _note(self, kind: Any, text: str) -> None:
         self._steps.append(Step(time.time(), kind, text))
@@ -285,6 +296,7 @@ class Trial:
         action = {"stall": "is slow at", "kill": "is killed before", "zombie": "freezes before"}[fault.kind]
         action = "is slow in the await at" if event["awaits"] else action
         self._steps.append(Step(event["time"], "fault", f"the program {action} {where}"))
+        self._halts.append(event["time"])
         if fault.kind == "zombie":
             if self._zombie is not None:
                 self._zombie.signal(signal.SIGCONT)
@@ -305,7 +317,8 @@ class Trial:
     def _wait_quiet(self, *, may_commit: bool) -> None:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""
         quiet = self._rules.quiet
-        earliest = time.time() + (self._rules.commit_interval if may_commit else 0.0)
+        began = time.time()
+        earliest = began + (self._rules.commit_interval if may_commit else 0.0)
         until = earliest + min(10 * quiet, self._rules.timeout)
         # If the machine pauses, the client's timers pause too. Counting ticks leaves that time out.
         ticks = 0
@@ -313,6 +326,8 @@ class Trial:
             known = len(self._progress)
             self._tick()
             ticks = ticks + 1 if len(self._progress) == known else 0
+            if self._rules.hides_timer and self._traffic.commits_since(began):
+                earliest = began
 
     def _kill(self, current: Instance, text: str | None) -> None:
         current.signal(signal.SIGKILL)
@@ -358,6 +373,8 @@ class Trial:
         return self._is_restart_deferred
 
     def _position(self) -> str:
+        if self._rules.has_new_groups:
+            return ""
         positions = offsets.positions(self._admin, self._inputs())
         if len(positions) == 1:
             return f" at offset {positions[0].offset}"
@@ -366,7 +383,9 @@ class Trial:
 
     def _is_at_end(self) -> bool:
         inputs = self._inputs()
-        return bool(inputs) and not any(position.left for position in offsets.positions(self._admin, inputs))
+        if not inputs or not self._rules.topics <= {known.topic for known in inputs}:
+            return False
+        return not any(position.left for position in offsets.positions(self._admin, inputs))
 
     def _is_finished(self) -> bool:
         if self._rules.done is None:
@@ -382,10 +401,13 @@ class Trial:
         has_begun = self._traffic.first_fetch(current.started) is not None or current.exit_code is not None
         if now < self._next_check or not (has_begun or now - current.started > _GRACE + 3 * self._startup()):
             return False
-        pause = _BEFORE_SIGTERM if any(instance.gets_sigterm for instance in self._living()) else _BEFORE_STOP
+        signalled = [instance for instance in self._living() if instance.gets_sigterm]
+        pause = max(_BEFORE_SIGTERM, 1.5 * self._pace) if signalled else _BEFORE_STOP
         pause += self._rules.linger
+        is_patient = bool(signalled) and self._zombie is None and not self._rules.is_never_idle
+        patience = pause + self._rules.timeout if is_patient else _GRACE
         # A program that writes while it has no input is never idle.
-        is_overdue = self._finished_since is not None and now - self._finished_since > _GRACE
+        is_overdue = self._finished_since is not None and now - self._finished_since > patience
         if self._idle() < pause and not is_overdue and now < self._next_check + _GRACE / 2:
             return False
         # Offsets seldom change without progress, and reading them takes several requests.
@@ -396,8 +418,15 @@ class Trial:
         if not (has_ended or self._is_finished()):
             self._finished_since = None
             return False
-        self._finished_since = self._finished_since or now
-        return self._idle() >= pause or is_overdue
+        if self._finished_since is None:
+            self._finished_since = now
+            # The commit that has finished the work may be newer than the known requests, and the pause begins with it.
+            self._tick()
+        if self._unread() and now - self._finished_since < _LATE_INPUT:
+            return False
+        is_idle = self._idle() >= pause and not (is_patient and any(instance.has_record for instance in signalled))
+        self._is_cut |= is_patient and is_overdue and not is_idle
+        return is_idle or is_overdue
 
     def _points(self) -> list[Point]:
         """Return the points of the instance that ran after the last fault, from its first fetch on."""
@@ -406,7 +435,7 @@ class Trial:
         until = self._instances[at + 1].started if at + 1 < len(self._instances) else math.inf
         points = self._traffic.points(instance.started, until)
         points += [
-            (event["time"], Line(event["file"], event["line"], event["number"]))
+            (event["time"], Line(event["file"], event["line"], event["number"], event["has_record"]))
             for event in instance.events
             if event["event"] == "line"
         ]
