@@ -7,6 +7,7 @@
 //!   a client listener returns the brokers. A controller's listener returns the voters of the metadata quorum and their
 //!   leader. Brokers are listed with the address of their listener of the same name, and left out if they lack it. A
 //!   request for the other type gets MISMATCHED_ENDPOINT_TYPE, and for an unknown type UNSUPPORTED_ENDPOINT_TYPE
+//!   fenced brokers are listed on request, and if all brokers are fenced, stopping or unreachable
 //!   permission: none on a client listener, Alter on the cluster on a controller's
 
 use strandline_protocol::acl::Operation;
@@ -55,6 +56,7 @@ pub(super) async fn handle(
     }
     let with_fenced = context.version >= 2 && request.include_fenced_brokers;
     let (brokers, controller_id) = partitions.metadata.read(|image| {
+        let with_fenced = with_fenced || partitions.lists_fenced_brokers(image, context.listener());
         let brokers = image.brokers().filter(|broker| with_fenced || !broker.fenced).filter_map(|broker| {
             let endpoint = broker.endpoint(context.listener())?;
             Some(DescribeClusterBroker {

@@ -16,7 +16,8 @@
 //!   no listener    LISTENER_NOT_FOUND (before version 6 LEADER_NOT_AVAILABLE) for a partition whose leader lacks a
 //!                  listener with the name of the client's
 //!   brokers        with the address of their listener of that name: the unfenced ones, and for a moment those that
-//!                  this broker has just lost its connection to
+//!                  this broker has just lost its connection to. If all are fenced, stopping or lost, all registered ones.
+//!                  The list is never empty, because librdkafka would forget all addresses: the connection is closed
 //!
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
@@ -82,10 +83,14 @@ pub(super) async fn handle(
         }
     };
     let (brokers, controller_id) = partitions.metadata.read(|image| {
-        let known = image.brokers().filter(|known| !known.fenced || partitions.has_lost(known.id));
+        let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
+        let known = image.brokers().filter(|known| with_fenced || !known.fenced || partitions.has_lost(known.id));
         let brokers: Vec<_> = known.filter_map(|known| address_of(known, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
+    if brokers.is_empty() {
+        return Outcome::Close(format!("no broker with the listener {} has joined the cluster", context.listener()));
+    }
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UNKNOWN_TOPIC_ID) {
         let resource = Resource::topic(topic.name.as_deref().unwrap_or_default());
         topic.topic_authorized_operations = context.operations(resource, request.include_topic_authorized_operations);

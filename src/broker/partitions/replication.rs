@@ -80,6 +80,14 @@ impl Partitions {
         self.replicas.has_lost(leader, self.node.socket_clock.monotonic())
     }
 
+    /// Returns whether responses to the clients of `listener` include the fenced brokers. They do if every broker is
+    /// fenced, stopping or unreachable, because a client forgets the brokers that are not listed, and any of them may be
+    /// the first to return.
+    pub(crate) fn lists_fenced_brokers(&self, image: &Image, listener: &str) -> bool {
+        let mut active = image.brokers().filter(|broker| broker.is_active() && broker.endpoint(listener).is_some());
+        self.metadata.has_joined() && active.all(|broker| self.has_lost(broker.id))
+    }
+
     /// Returns the node that responses to clients report as the controller. This is normally this broker, because each
     /// broker forwards requests for the controller. Apache Kafka reports any unfenced broker, which may just have
     /// failed. librdkafka then waits for that broker, whereas this one is certainly up. If this broker is fenced,
