@@ -211,7 +211,7 @@ impl Broker {
             blocking(move || {
                 let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
                 if !alone {
-                    replicas.find_emptied_logs();
+                    replicas.find_short_logs();
                 }
                 Ok(replicas)
             })

@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition, Uuid};
 
 use super::checkpoint::{self, Offsets};
 use super::config::LogConfig;
@@ -29,7 +29,8 @@ use super::fs::{Durability, FileLock, FileSystem, holder_text, read_file, remove
 use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
 use super::partition_metadata;
-use super::segment::Segment;
+use super::recovery::base_of;
+use super::segment::{self, LOG, Segment, Shape};
 
 /// The clean-shutdown file's name.
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -245,15 +246,32 @@ impl LogDir {
         Ok(false)
     }
 
-    /// Returns whether a partition's folder has neither records nor a segment that begins at `offset` or later.
+    /// Returns how the end of a cleanly closed log differs from its checkpoints; `None` if it does not. Reads only the
+    /// end of the last segment, and changes no file.
     ///
     /// # Errors
     /// File system errors.
-    pub fn is_empty_below(&self, partition: &TopicPartition, offset: Offset) -> Result<bool, StorageError> {
-        let path = self.path_of(partition);
-        let entries = self.fs().list(&path).map_err(StorageError::io("listing", &path))?;
-        let mut bases = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse::<Offset>().ok());
-        Ok(!bases.any(|base| base >= offset) && !self.holds_records(partition)?)
+    pub fn lost_end(&self, partition: &TopicPartition) -> Result<Option<String>, StorageError> {
+        let saved = |offsets: &Offsets| offsets.get(partition).copied().unwrap_or(0);
+        // A follower's high watermark may lag. The recovery point of a closed log is its end.
+        let expected = saved(&self.high_watermarks).max(saved(&self.recovery_points));
+        if expected <= 0 {
+            return Ok(None);
+        }
+        let dir = self.path_of(partition);
+        let entries = self.fs().list(&dir).map_err(StorageError::io("listing", &dir))?;
+        let bases = entries.iter().filter(|entry| entry.name.ends_with(LOG)).filter_map(|entry| base_of(&entry.name));
+        let Some(base) = bases.max() else { return Ok(Some("it has no segment".to_owned())) };
+        let path = segment::path(&dir, base, LOG);
+        let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
+        let last = Segment::open(&self.handles, &dir, base, size, Shape { map_len: size, index_interval: usize::MAX });
+        let end = if size == 0 { Ok(base) } else { last.reopen().and_then(|()| last.next_offset()) };
+        last.close();
+        match end {
+            Ok(end) => Ok((end < expected).then(|| format!("it ends at offset {end}: it was closed at {expected}"))),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Some(error.to_string())),
+            Err(error) => Err(StorageError::io("reading", &path)(error)),
+        }
     }
 
     /// Returns the topic id in a partition's folder.
@@ -274,8 +292,26 @@ impl LogDir {
         config: LogConfig,
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
+        Log::open(self.options(partition, config, now))
+    }
+
+    /// As [`LogDir::open_log`], but scans the last segment even after a clean shutdown, and truncates it at the first
+    /// damaged batch.
+    ///
+    /// # Errors
+    /// As [`Log::open`].
+    pub fn recover_log(
+        &self,
+        partition: TopicPartition,
+        config: LogConfig,
+        now: Timestamp,
+    ) -> Result<(Log, RecoveryReport), StorageError> {
+        Log::open(LogOptions { clean: false, ..self.options(partition, config, now) })
+    }
+
+    fn options(&self, partition: TopicPartition, config: LogConfig, now: Timestamp) -> LogOptions {
         let offset = |offsets: &Offsets| offsets.get(&partition).copied().unwrap_or(0);
-        Log::open(LogOptions {
+        LogOptions {
             dir: self.path_of(&partition),
             handles: self.handles.clone(),
             recovery_point: offset(&self.recovery_points),
@@ -285,7 +321,7 @@ impl LogDir {
             partition,
             config,
             now,
-        })
+        }
     }
 
     /// Creates the log of a new partition. Nothing is synced: if it is lost, it is created again from the cluster

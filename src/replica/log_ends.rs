@@ -17,20 +17,32 @@ pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, high_watermarks:
 }
 
 impl ReplicaManager {
-    /// Counts a folder whose records are gone as a lost log. After an unclean shutdown no log is trusted anyway.
+    /// Counts the logs whose end is missing or damaged as lost. After an unclean shutdown no log is trusted anyway.
     ///
-    /// Lists the folder of each partition with records, which only a broker with other replicas needs to do.
-    pub fn find_emptied_logs(&mut self) {
-        if self.has_lost_logs || !self.dir.was_clean() {
+    /// Reads the end of each log with records, which only a broker with other replicas needs to do.
+    pub fn find_short_logs(&mut self) {
+        if !self.dir.was_clean() {
             return;
         }
-        let high_watermarks = self.kept.lock().high_watermarks.clone();
-        let mut with_records = high_watermarks.iter().filter(|(_, offset)| **offset > 0);
-        // A folder that cannot be read is reported when its log is opened.
-        let emptied = with_records.find(|(id, offset)| self.dir.is_empty_below(id, **offset).unwrap_or(false));
-        if let Some((partition, high_watermark)) = emptied {
-            tracing::error!(%partition, high_watermark, "the records in the folder of a partition are missing");
-            self.has_lost_logs = true;
+        for partition in self.closed.get_mut().iter() {
+            // A folder that cannot be read is reported when its log is opened.
+            if let Ok(Some(problem)) = self.dir.lost_end(partition) {
+                tracing::error!(%partition, problem, "a log has lost records since the last stop");
+                self.short_logs.get_mut().insert(partition.clone());
+                self.has_lost_logs = true;
+            }
+        }
+        if self.has_lost_logs {
+            // If the broker stops before it has reported the loss, its next start must not count as clean.
+            self.registered(-1);
+        }
+    }
+
+    /// Logs that a log cannot be opened, unless the previous attempt failed with the same error.
+    pub fn log_open_failure(&self, partition: &TopicPartition, error: &str) {
+        let previous = self.open_failures.lock().insert(partition.clone(), error.to_owned());
+        if previous.as_deref() != Some(error) {
+            tracing::error!(%partition, error, "could not open the log of a partition");
         }
     }
 

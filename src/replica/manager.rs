@@ -84,6 +84,10 @@ pub struct ReplicaManager {
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
     pub(super) has_lost_logs: bool,
+    /// The logs whose end was missing or damaged at the start, until they are opened.
+    pub(super) short_logs: Mutex<BTreeSet<TopicPartition>>,
+    /// The last error of each log that cannot be opened.
+    pub(super) open_failures: Mutex<HashMap<TopicPartition, String>>,
 }
 
 /// The offsets that a broker saves for each partition.
@@ -155,6 +159,8 @@ impl ReplicaManager {
             fetchers: Fetchers::default(),
             broker_epoch: AtomicI64::new(known_epoch),
             has_lost_logs,
+            short_logs: Mutex::default(),
+            open_failures: Mutex::default(),
         })
     }
 
@@ -240,6 +246,8 @@ impl ReplicaManager {
             *slot = Some(partition.clone());
             self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
             self.closed.lock().remove(&id);
+            self.short_logs.lock().remove(&id);
+            self.open_failures.lock().remove(&id);
         }
         self.opening.lock().remove(&id);
         opened
@@ -280,7 +288,10 @@ impl ReplicaManager {
             }
             return Ok(log);
         }
-        let (log, report) = self.dir.open_log(spec.id.clone(), spec.config.clone(), now)?;
+        // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
+        let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
+        let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
+        let (log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
         if let Some(offset) = report.truncated_at {
             let bytes = report.dropped_bytes;
             tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");
@@ -303,7 +314,7 @@ impl ReplicaManager {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         for partition in closed {
             if let Some(Err(error)) = self.open_as(&partition, &spec) {
-                tracing::error!(%partition, %error, "could not open the log of a partition");
+                self.log_open_failure(&partition, &error.to_string());
             }
         }
     }

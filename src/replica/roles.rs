@@ -65,7 +65,7 @@ impl ReplicaManager {
             if !spec.replicas.contains(&spec.local) {
                 gone.push(spec);
             } else if let Err(error) = self.apply_one(spec) {
-                tracing::error!(partition = %id, %error, "could not open the log of a partition");
+                self.log_open_failure(&id, &error.to_string());
             }
         }
         for topic in gone.chunk_by(|a, b| a.id.topic == b.id.topic) {

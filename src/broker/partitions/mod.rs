@@ -63,7 +63,7 @@ impl Partitions {
             }
             failed => {
                 let error = failed.and_then(Result::err).map_or("the broker is stopping".to_owned(), |e| e.to_string());
-                tracing::error!(partition = %id, error, "could not open the log of a partition");
+                self.replicas.log_open_failure(&id, &error);
                 Err(ErrorCode::KAFKA_STORAGE_ERROR)
             }
         }
