@@ -110,6 +110,19 @@ impl Log {
         self.restart(offset, offset, now)
     }
 
+    /// Removes all records and continues at the log's end. The state of the producers remains.
+    ///
+    /// # Errors
+    /// If it fails, the log accepts no more writes and must be reopened.
+    pub fn remove_all_records(&mut self, now: Timestamp) -> Result<(), StorageError> {
+        let producers = self.producers.clone();
+        self.truncate_fully_and_start_at(self.log_end, now)?;
+        if producers.is_empty() {
+            return Ok(());
+        }
+        self.restore_producers(producers, now).inspect_err(|_| self.failed = true)
+    }
+
     /// Removes all segments and continues at `offset`. Earlier records, from `log_start` on, are in the object store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.mend()?;

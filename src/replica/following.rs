@@ -81,7 +81,13 @@ impl Partition {
         // start. So the log is emptied, because records that are only deleted would exist again after a kill.
         let is_unknown = at.last_fetched_epoch < at.leader_epoch && at.log_start_offset < at.offset;
         if is_unknown && data.log_start_offset == at.offset {
-            inner.log.truncate_fully_and_start_at(at.offset, now)?;
+            // The producers are only certain if all records were committed. After an unclean election, the marker of an
+            // open transaction might never come.
+            if self.high_watermark().min(inner.log.last_stable_offset()) >= at.offset {
+                inner.log.remove_all_records(now)?;
+            } else {
+                inner.log.truncate_fully_and_start_at(at.offset, now)?;
+            }
         }
         if let Some(traffic) = self.traffic() {
             traffic.add(Flow::ReplicationIn, data.records.len() as u64);
@@ -97,6 +103,9 @@ impl Partition {
         let log_end = inner.log.log_end_offset();
         let grown = log_end > at.offset;
         inner.log.delete_records(data.log_start_offset.max(log_start));
+        if inner.log.log_start_offset() != at.log_start_offset {
+            self.shared_state.note_log_start();
+        }
         let known = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
         if high_watermark > known {
@@ -196,7 +205,11 @@ impl Partition {
         }
         // First, so that no reader goes past the new end.
         self.high_watermark.store(high_watermark.min(to), Ordering::Release);
+        let log_start = inner.log.log_start_offset();
         inner.log.truncate_to(to, now)?;
+        if inner.log.log_start_offset() != log_start {
+            self.shared_state.note_log_start();
+        }
         self.high_watermark.fetch_min(inner.log.log_end_offset(), Ordering::AcqRel);
         Ok(())
     }

@@ -438,6 +438,19 @@ impl ReplicaManager {
         self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
     }
 
+    /// Saves the log start offsets if that of a replicated partition has moved. A replica that returns from a kill with
+    /// an older one must empty its log, and forgets its producers.
+    pub fn checkpoint_log_starts(&self) -> Result<(), StorageError> {
+        if !self.shared_state.has_new_log_start.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let mut all = self.kept.lock();
+        for partition in self.all_open() {
+            put_or_remove(&mut all.log_starts, partition.id(), partition.log_start_offset());
+        }
+        self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
+    }
+
     /// Sets the broker epoch of the registration. At the next start it shows the controller that this shutdown was
     /// clean.
     pub fn registered(&self, epoch: i64) {

@@ -544,6 +544,9 @@ impl Partition {
         }
         let moved = inner.log.delete_records(offset);
         let log_start = inner.log.log_start_offset();
+        if moved && matches!(&inner.role, Role::Leading(leadership) if !leadership.is_alone()) {
+            self.shared_state.note_log_start();
+        }
         drop(inner);
         if moved {
             // Followers must get the new log start offset.

@@ -3,7 +3,7 @@
 //! metrics.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -52,6 +52,8 @@ pub(super) struct SharedState {
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrRequest>>>,
     cutting: OnceLock<Cutting>,
     pub(super) metrics: Metrics,
+    /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
+    pub(super) has_new_log_start: AtomicBool,
 }
 
 impl SharedState {
@@ -67,7 +69,13 @@ impl SharedState {
             isr_receiver: Mutex::new(Some(isr_receiver)),
             cutting: OnceLock::new(),
             metrics,
+            has_new_log_start: AtomicBool::new(false),
         })
+    }
+
+    /// Records that the log start offset of a replicated partition has moved.
+    pub(super) fn note_log_start(&self) {
+        self.has_new_log_start.store(true, Ordering::Release);
     }
 
     /// The time for measuring lags.

@@ -12,8 +12,8 @@ use strandline_config::broker as key;
 
 use crate::partitions::Partitions;
 
-/// How often the trash of removed files is emptied.
-const TRASH_INTERVAL_MS: i64 = 1_000;
+/// How often the trash of removed files is emptied, and log start offsets that have moved are saved.
+const TIDY_INTERVAL_MS: i64 = 1_000;
 
 /// Starts all jobs.
 pub(crate) fn start(partitions: &Arc<Partitions>) {
@@ -21,7 +21,7 @@ pub(crate) fn start(partitions: &Arc<Partitions>) {
     every(partitions, |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS), Partitions::flush_what_is_due);
     every(partitions, |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS), Partitions::checkpoint);
     every(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), Partitions::clean_logs);
-    every(partitions, |_| TRASH_INTERVAL_MS, |partitions| partitions.replicas.empty_trash(partitions.node.clock.now()));
+    every(partitions, |_| TIDY_INTERVAL_MS, Partitions::tidy);
     every(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, Partitions::shrink_isrs);
     // 0 means never.
     let snapshots = |values: &strandline_config::Values| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
@@ -82,6 +82,14 @@ impl Partitions {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         self.replicas.open_stored(spec);
         self.replicas.enforce_retention(self.node.clock.now());
+    }
+
+    /// Unlinks the removed files whose delay is over, and saves log start offsets that have moved.
+    fn tidy(&self) {
+        self.replicas.empty_trash(self.node.clock.now());
+        if let Err(error) = self.replicas.checkpoint_log_starts() {
+            tracing::warn!(%error, "could not write a checkpoint");
+        }
     }
 
     /// Syncs the logs whose `flush.ms` has passed.
