@@ -136,6 +136,8 @@ impl Broker {
                 node_id,
                 cluster_id,
                 alone,
+                may_vote: listener::has_role(&properties, "controller")
+                    || options.voters.iter().any(|voter| voter.id == node_id),
                 itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
                 now: clock.now(),
             };
@@ -345,6 +347,8 @@ struct Opening {
     cluster_id: Option<String>,
     /// Whether the cluster has no other nodes.
     alone: bool,
+    /// Whether this node may be a voter of the metadata quorum.
+    may_vote: bool,
     /// This node's own address, if it is its only bootstrap server.
     itself: Option<(String, u16)>,
     now: Timestamp,
@@ -357,7 +361,7 @@ impl Opening {
         dirs: &[String],
         file_system: Arc<dyn FileSystem>,
     ) -> Result<(LogDir, MetaProperties), OpenError> {
-        let Opening { node_id, cluster_id, alone, itself, now } = self;
+        let Opening { node_id, cluster_id, alone, may_vote, itself, now } = self;
         let [dir] = dirs else {
             let sentence = format!("log.dirs has {} folders: it must have exactly one", dirs.len());
             return Err(OpenError::Unsupported(sentence));
@@ -382,7 +386,17 @@ impl Opening {
             controller::format_dir(fs, &root, &[Voter { id: node_id, directory_id, host, port }], &[], now)?;
             MetaProperties { cluster_id, node_id, directory_id }.write(fs, &root)?;
         }
-        let meta = dir.claim(cluster_id.as_deref(), node_id)?;
+        let mut meta = dir.claim(cluster_id.as_deref(), node_id)?;
+        let fs = dir.handles().fs().as_ref();
+        if may_vote && !alone && !is_new && controller::has_lost_metadata(fs, &root)? {
+            // The quorum knows a voter by this id. With the old one, the node would help to elect an outdated leader.
+            let old = std::mem::replace(&mut meta.directory_id, Uuid::random());
+            meta.write(fs, &root)?;
+            tracing::error!(
+                dir = %root.display(), %old, new = %meta.directory_id,
+                "the metadata log is missing: this node gets a new directory id, and joins as after a lost data dir"
+            );
+        }
         Ok((dir, meta))
     }
 }

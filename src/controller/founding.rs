@@ -12,6 +12,7 @@
 //! voter with the lowest id begins. If it does not, the others try one after the other.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::dir::make_root;
 use strandline_log::fs::{Durability, FileSystem, replace_file};
+use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{Image, MetadataRecord};
 
@@ -83,6 +85,35 @@ pub fn write_metadata(
 pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<Image>, ControllerError> {
     let dir = root.join(TopicPartition::new(METADATA_TOPIC, 0).to_string());
     snapshot::read(fs, &dir, FIRST)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
+}
+
+/// Returns whether the log dir `root` had a metadata log and has lost it. Call it before the controller starts.
+///
+/// # Errors
+/// File system errors.
+pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, StorageError> {
+    let folder = TopicPartition::new(METADATA_TOPIC, 0).to_string();
+    let list = |dir: &Path| match fs.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries.map_err(StorageError::io("listing", dir)),
+    };
+    let dir = root.join(&folder);
+    let files = list(&dir)?;
+    for file in &files {
+        let path = dir.join(&file.name);
+        let size = || fs.stat(&path).map(|stat| stat.map_or(0, |stat| stat.len));
+        if file.name.ends_with(".checkpoint")
+            || file.name.ends_with(".log") && size().map_err(StorageError::io("reading", &path))? > 0
+        {
+            return Ok(false);
+        }
+    }
+    let entries = list(root)?;
+    // A node gets partitions only through the metadata. It also writes checkpoints if it never got an entry, but then
+    // the folder has other files.
+    let is_partition = |name: &str| name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
+    let has_partitions = entries.iter().any(|entry| entry.is_dir && entry.name != folder && is_partition(&entry.name));
+    Ok(has_partitions || files.is_empty() && entries.iter().any(|entry| entry.name == checkpoint::RECOVERY_POINT))
 }
 
 impl Core {

@@ -5,6 +5,7 @@
 //!   00000000000000000000.log                   the entries, one batch each; its leader epoch is the entry's term
 //!   00000000000000001234-0000000003.checkpoint a snapshot: the records of the image as of offset 1234, epoch 3
 //!   quorum-state                               the vote (`vote`)
+//!   committed-offset                           how far the log was committed at the last stop, to report a loss
 //! ```
 //! An entry's index is not its offset. The very first entry has index 0. A snapshot contains the index of its last
 //! entry, and the batches after it are numbered from there. [`Journal`] keeps the term and offset of each of these in
@@ -28,7 +29,7 @@ use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::fs::SharedFs;
+use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_there, replace_file};
 use strandline_log::roll::{FlushJob, Synced};
 use strandline_log::{Log, LogConfig, LogDir};
 use strandline_metadata::topic_name::METADATA_TOPIC;
@@ -45,6 +46,8 @@ use super::{SnapshotLimits, vote};
 const READ: usize = 8 << 20;
 /// How many bytes and how many of the newest entries are cached.
 const RECENT: (usize, usize) = (4 << 20, 1024);
+/// The file with the committed offset. Nothing but error messages depends on it, so it is not synced.
+const COMMITTED: &str = "committed-offset";
 
 /// The metadata log.
 #[derive(Debug)]
@@ -68,6 +71,8 @@ pub(super) struct Journal {
     snapshot_time: Timestamp,
     /// The size of the entries since then, in bytes.
     since_snapshot: u64,
+    /// The entries before this offset are known to be committed.
+    committed: Offset,
 }
 
 /// The position of an entry.
@@ -129,7 +134,10 @@ impl Journal {
             // The whole log was in the snapshot and was removed.
             log.truncate_fully_and_start_at(id.offset, now)?;
         }
+        let text = read_file(fs.as_ref(), &log.dir().join(COMMITTED), 32).ok().flatten().unwrap_or_default();
+        let committed = String::from_utf8_lossy(&text).parse().unwrap_or(0);
         let mut journal = Journal {
+            committed,
             since_snapshot: log.size(),
             log,
             fs,
@@ -144,6 +152,7 @@ impl Journal {
             snapshot: None,
             snapshot_time: now,
         };
+        journal.report_loss(journal.end());
         let restored = journal.restore(newest, node, now)?;
         Ok((journal, restored))
     }
@@ -402,10 +411,30 @@ impl Journal {
         Ok(self.log.flush(now)?)
     }
 
+    /// Records that the entries before `offset` are committed.
+    pub(super) fn note_committed(&mut self, offset: Offset) {
+        self.committed = self.committed.max(offset);
+    }
+
+    /// Logs an error if a log that ends at `end` lacks committed entries.
+    fn report_loss(&mut self, end: Offset) {
+        if end < self.committed {
+            let committed = std::mem::replace(&mut self.committed, end);
+            tracing::error!(
+                end,
+                committed,
+                "the metadata log is truncated below its committed offset: it loses committed changes"
+            );
+            // If the file remains, the error is repeated at worst.
+            let _ = remove_if_there(self.fs.as_ref(), &self.log.dir().join(COMMITTED));
+        }
+    }
+
     /// Truncates the log from the entry `since` on, because a new leader has other entries there.
     pub(super) fn truncate(&mut self, since: LogId, now: Timestamp) -> Result<(), ControllerError> {
         let keep = usize::try_from(since.index.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let Some(slot) = self.slots.get(keep) else { return Ok(()) };
+        let Some(slot) = self.slots.get(keep).copied() else { return Ok(()) };
+        self.report_loss(slot.offset);
         self.log.truncate_to(slot.offset, now)?;
         self.slots.truncate(keep);
         let end = self.next_index();
@@ -555,7 +584,14 @@ impl Journal {
 
     /// Syncs and closes the log.
     pub(super) fn close(&mut self, now: Timestamp) -> Result<(), ControllerError> {
-        Ok(self.log.close(now)?)
+        self.log.close(now)?;
+        if self.committed > 0 && self.voters != [self.node] {
+            let (path, text) = (self.log.dir().join(COMMITTED), self.committed.to_string());
+            if let Err(error) = replace_file(self.fs.as_ref(), &path, text.as_bytes(), Durability::Lazy) {
+                tracing::warn!(%error, "could not save the committed offset of the metadata log");
+            }
+        }
+        Ok(())
     }
 
     /// Returns the records of an entry.

@@ -80,7 +80,7 @@ use transport::Connections;
 use types::{Outcome, Proposal, Raft};
 
 pub use error::ControllerError;
-pub use founding::{format_dir, read_metadata, write_metadata};
+pub use founding::{format_dir, has_lost_metadata, read_metadata, write_metadata};
 pub use leadership::Leadership;
 pub use membership::{QuorumView, ReplicaView};
 pub use options::{ControllerOptions, QuorumTiming, SnapshotLimits};

@@ -154,7 +154,10 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         if last.is_some() {
             self.state.applied.send_replace(last);
-            if self.store.journal.lock().snapshot_due(self.state.end(), self.store.clock.now()) {
+            let end = self.state.end();
+            let mut journal = self.store.journal.lock();
+            journal.note_committed(end);
+            if journal.snapshot_due(end, self.store.clock.now()) {
                 self.state.snapshot_due.notify_one();
             }
         }
