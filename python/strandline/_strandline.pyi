@@ -1497,7 +1497,8 @@ class Network:
     def delay(self, seconds: float) -> None:
         """Delay everything that brokers send each other.
 
-        Controllers wait about 50 ms for each other: with a longer delay no topic is created and no leader changes.
+        Elections of a controller take longer. With more than 100 ms, set `controller.quorum.fetch.timeout.ms` and
+        `controller.quorum.election.timeout.ms` to many times the delay.
 
         Parameters
         ----------
