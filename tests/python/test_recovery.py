@@ -20,6 +20,7 @@ from support.waiting import until
 
 SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
 NOT_ENOUGH_REPLICAS = 19
+KAFKA_STORAGE_ERROR = 56
 SLOW_SYNCS = """
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -247,3 +248,144 @@ def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: 
     with cluster.consumer("dlq.sized-jobs", auto_offset_reset="earliest") as consumer:
         until("all dead letters are there", lambda: letters.extend(consumer.poll(timeout=1)) or len(letters) == 10)
     assert sorted(letter.value or b"" for letter in letters) == [b"", *values[:4], *values[5:]]
+
+
+def send_batch(cluster: sl.Cluster, node: int, sequence: int) -> tuple[int, int]:
+    """Send a batch of an idempotent producer, and return its error code and offset."""
+    batch = wire.batch([wire.record(0, None, b"%d" % sequence)], producer_id=7, producer_epoch=0, sequence=sequence)
+    request = wire.request(wire.PRODUCE, 7, wire.produce("orders", batch))
+    address = cluster.bootstrap_servers.split(",")[[broker.id for broker in cluster.brokers].index(node)]
+    [[_, error, offset, *_]] = wire.produced(wire.ask(address, request, seconds=30))
+    return error, offset
+
+
+def write(cluster: sl.Cluster, sequence: int) -> int:
+    """Send a batch until the leader accepts it, and return its offset."""
+    results = []
+    until(
+        "the leader accepts the batch",
+        lambda: results.append(send_batch(cluster, cluster.wait_leader("orders"), sequence)) or results[-1][0] == 0,
+    )
+    return results[-1][1]
+
+
+def logged(broker: sl.Broker, text: str) -> int:
+    return sum(text in line for line in broker.log)
+
+
+def others(cluster: sl.Cluster, node: int) -> list[sl.Broker]:
+    return [broker for broker in cluster.brokers if broker.id != node]
+
+
+def test_stopping_brokers_never_list_no_broker(tmp_path: Path) -> None:
+    def counts(connection: wire.Connection) -> set[int]:
+        found = set()
+        while True:
+            try:
+                connection.send(wire.request(wire.METADATA, 1, wire.array([])))
+            except ConnectionError:
+                return found
+            reply = connection.read(30)
+            if isinstance(reply, str):
+                return found
+            found.add(wire.Reader(reply[4:]).i32())
+
+    with processes(tmp_path) as cluster, ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+        # The delay keeps the brokers running for a while after they are fenced.
+        cluster.network.delay(0.02)
+        connections = [stack.enter_context(wire.Connection(at)) for at in cluster.bootstrap_servers.split(",")]
+        seen = pool.map(counts, connections)
+        at_once(sl.Broker.stop, cluster.brokers)
+        assert 0 not in set().union(*seen)
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_a_log_that_lost_its_end_after_a_clean_stop_does_not_lead(tmp_path: Path, is_torn: bool) -> None:
+    with processes(tmp_path) as cluster:
+        assert [write(cluster, sequence) for sequence in (0, 1)] == [0, 1]
+        victim = cluster.brokers[cluster.wait_leader("orders")]
+        first, second = others(cluster, victim.id)
+        # The victim remains the last leader, and returns before the other eligible replica.
+        for broker in (first, second, victim):
+            broker.stop()
+        segment = tmp_path / f"broker-{victim.id}" / "orders-0" / f"{0:020}.log"
+        size = segment.stat().st_size
+        os.truncate(segment, size - 10 if is_torn else size // 2)
+        at_once(sl.Broker.start, [victim, first])
+        second.start()
+        cluster.wait_healthy()
+        assert numbers(cluster) == [0, 1]
+        assert segment.stat().st_size == size
+        assert logged(victim, "has lost records") == 1
+
+
+def test_the_only_replica_keeps_a_torn_log_and_reports_it_once(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path, isolation="process") as cluster:
+        cluster.create_topic("orders")
+        write(cluster, 0)
+        [broker] = cluster.brokers
+        broker.stop()
+        segment = tmp_path / "orders-0" / f"{0:020}.log"
+        size = segment.stat().st_size - 10
+        os.truncate(segment, size)
+        broker.start()
+        assert {send_batch(cluster, broker.id, 1)[0] for _ in range(5)} == {KAFKA_STORAGE_ERROR}
+        broker.stop()
+        assert (logged(broker, "could not open the log"), segment.stat().st_size) == (1, size)
+        (tmp_path / ".kafka_cleanshutdown").unlink()
+        broker.start()
+        assert write(cluster, 0) == 0
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_former_leader_knows_the_retry_of_a_deleted_batch(tmp_path: Path, is_killed: bool) -> None:
+    with processes(tmp_path) as cluster:
+        assert write(cluster, 0) == 0
+        leader = cluster.brokers[cluster.wait_leader("orders")]
+        if not is_killed:
+            leader.stop()
+            cluster.wait_leader("orders", not_in={leader.id})
+        cluster.admin().delete_records({("orders", 0): 1})
+        if is_killed:
+            saved = tmp_path / f"broker-{leader.id}" / "log-start-offset-checkpoint"
+            until("the log start offset is saved", lambda: saved.exists() and "orders 0 1" in saved.read_text())
+            leader.kill()
+            cluster.wait_leader("orders", not_in={leader.id})
+        leader.start()
+        assert write(cluster, 1) == 1
+        cluster.wait_healthy()
+        # It is the first of the replicas, so it leads next.
+        cluster.brokers[cluster.wait_leader("orders")].stop()
+        until("it leads again", lambda: cluster.wait_leader("orders") == leader.id)
+        assert write(cluster, 0) == 0
+
+
+def test_a_voter_without_its_metadata_log_joins_with_a_new_directory_id(tmp_path: Path) -> None:
+    with processes(tmp_path) as cluster:
+        write(cluster, 0)
+        cluster.brokers[1].stop()
+        identity = tmp_path / "broker-1" / "meta.properties"
+        before = identity.read_text()
+        shutil.rmtree(tmp_path / "broker-1" / "__cluster_metadata-0")
+        cluster.brokers[1].start()
+        cluster.wait_healthy()
+        assert identity.read_text() != before
+        assert logged(cluster.brokers[1], "the metadata log is missing") == 1
+        assert numbers(cluster) == [0]
+
+
+def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:
+    with processes(tmp_path) as cluster:
+        witness, restored, stale = cluster.brokers
+        stale.stop()
+        cluster.create_topic("kept", replication_factor=1)
+        segment = tmp_path / "broker-1" / "__cluster_metadata-0" / f"{0:020}.log"
+        size = segment.stat().st_size
+        cluster.create_topic("lost", replication_factor=1)
+        witness.stop()
+        restored.kill()
+        # As in an older copy of its data dir, which the node cannot notice.
+        os.truncate(segment, size)
+        at_once(sl.Broker.start, [restored, stale])
+        witness.start()
+        until("the loss is logged", lambda: logged(witness, "below its committed offset"))
