@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
+_MISSING = ("NoneType", "NAType", "NaTType")
+
 
 def exported(
     data: object, whole: list[str], timestamp: str | None, keys: list[str], values: list[str], is_json: bool
@@ -48,7 +50,7 @@ def exported(
     table: Any
     if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
         named = [*whole, *filter(None, [timestamp])]
-        table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json)
+        table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json, [*keys, timestamp])
         for name in keys:
             _check_key_cells([row.get(name) for row in data], name)
     else:
@@ -72,9 +74,9 @@ def _without_quotes(table: Any, name: str) -> object:
 
 
 def _of_rows(
-    rows: Sequence[Mapping[Any, object]], whole: list[str], named: list[str], is_json: bool
+    rows: Sequence[Mapping[Any, object]], whole: list[str], named: list[str], is_json: bool, no_nan: list[Any]
 ) -> tuple[pyarrow.Table, list[str]]:
-    """Convert dicts, whose fields may differ, to a table."""
+    """Convert dicts, whose fields may differ, to a table. In the fields `no_nan`, NaN is a missing value."""
     pa = needs("pyarrow", "send_table of a list")
     if not rows:
         return pa.table({name: pa.nulls(0) for name in [*named, "value"]}), []
@@ -88,9 +90,12 @@ def _of_rows(
         is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)
         if is_json and name not in whole and _loses_time(cells):
             is_exact = False
-        if is_exact or (not is_json and (len(kinds) == 1 or kinds == {numbers.Integral, numbers.Real})):
+        are_numbers = kinds <= {numbers.Integral, numbers.Real}
+        # Only a column of floats can keep NaN and infinity.
+        is_exact |= are_numbers and any(isinstance(cell, float) and not math.isfinite(cell) for cell in cells)
+        if is_exact or (not is_json and (are_numbers or (len(kinds) == 1 and not _is_mixed_inside(cells, is_json)))):
             with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
-                columns[name] = pa.array(cells, from_pandas=True)
+                columns[name] = pa.array(cells, from_pandas=not are_numbers or name in no_nan)
                 continue
         if name in whole:
             columns[name] = _whole_cells(cells, name)
@@ -129,6 +134,30 @@ def _loses_time(cells: Iterable[object]) -> bool:
     return len(have_zone) > 1
 
 
+def _is_mixed_inside(cells: Iterable[object], is_json: bool) -> bool:
+    """Return whether pyarrow would convert values within dicts and lists, to give each field one type."""
+    fields: dict[object, list[object]] = {}
+    for cell in cells:
+        if isinstance(cell, Mapping):
+            for name, part in cell.items():
+                fields.setdefault(name, []).append(part)
+        elif isinstance(cell, list | tuple):
+            fields.setdefault(None, []).extend(cell)
+    for parts in fields.values():
+        kinds = {_group(kind) for kind in set(map(type, parts)) if kind.__name__ not in _MISSING}
+        if any(issubclass(kind, Mapping | list | tuple) for kind in kinds):
+            if _is_mixed_inside(parts, is_json):
+                return True
+        elif len(kinds - {numbers.Integral} if numbers.Real in kinds else kinds) > 1:
+            # In pandas, NaN is a missing value of any type.
+            present = (it for it in parts if not (isinstance(it, float) and math.isnan(it)))
+            if len({_group(type(it)) for it in present if type(it).__name__ not in _MISSING}) > 1:
+                return True
+        elif is_json and _loses_time(parts):
+            return True
+    return False
+
+
 def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
     """Convert cells of several kinds that are keys, values or headers by themselves."""
     import pyarrow as pa
@@ -146,11 +175,12 @@ def _check_key_cells(cells: list[object], name: str) -> None:
     """Refuse whole floats beside NaN, which `to_dict` of pandas makes of integers with a null."""
     floats = [cell for cell in cells if isinstance(cell, float)]
     present = [number for number in floats if not math.isnan(number)]
-    if 0 < len(present) < len(floats) and all(number % 1 == 0 for number in present):
-        raise ValueError(
-            f"key: field {name!r} has whole floats and NaN, so pandas probably made floats of integers: convert them "
-            "with int(), and write None for NaN"
-        )
+    if not present or any(number % 1 for number in present):
+        return
+    advice = "so pandas probably made floats of integers: convert them with int()"
+    if len(present) < len(floats):
+        raise ValueError(f"key: field {name!r} has whole floats and NaN, {advice}, and write None for NaN")
+    warnings.warn(f"key: field {name!r} has whole floats, {advice}", stacklevel=4)
 
 
 def _check_key(series: pandas.Series, name: str) -> None:
@@ -162,6 +192,8 @@ def _check_key(series: pandas.Series, name: str) -> None:
 
     if series.dtype.name == "category" and series.dtype.categories.dtype.kind == "f":
         series = series.astype(series.dtype.categories.dtype)
+    if series.dtype == object:
+        _check_key_cells(series.dropna().tolist(), name)
     if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
         return
     present = series.dropna()
@@ -238,7 +270,8 @@ def _of_pandas(
     json_columns = []
     for at, series in special.items():
         name = names[at]
-        if for_json and series.dtype == object and name not in (*whole, timestamp) and _loses_time(series):
+        is_field = series.dtype == object and name not in (*whole, timestamp)
+        if is_field and ((for_json and _loses_time(series)) or _is_mixed_inside(series, for_json)):
             columns[at], is_json = pa.array(_texts(series, series.isna(), name), pa.string()), True
         else:
             columns[at], is_json = _column(series, name, name in whole, name == timestamp)
@@ -385,7 +418,7 @@ def written(value: object) -> str:
     TypeError
         If the value has no such form.
     """
-    if type(value).__name__ in ("NoneType", "NAType", "NaTType"):
+    if type(value).__name__ in _MISSING:
         return "null"
     match value:
         case bool():

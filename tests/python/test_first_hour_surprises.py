@@ -1,5 +1,6 @@
 """What a notebook does between two cells must not give wrong rows without a sign."""
 
+import datetime as dt
 from collections.abc import Iterator
 from typing import Any
 
@@ -161,3 +162,35 @@ class TestOutage:
 
 def test_the_broker_runs_after_that_class(kafka_cluster: sl.Cluster) -> None:
     assert kafka_cluster.brokers[0].is_running
+
+
+def test_dicts_keep_nan_and_infinity(cluster: sl.Cluster, producer: sl.Producer) -> None:
+    producer.send_table("t", [{"a": float("nan")}, {"a": float("inf")}, {"a": 1}], allow_nan=True)
+    assert [message.value for message in KafkaTopic("t", cluster).messages()] == [
+        b'{"a":NaN}',
+        b'{"a":Infinity}',
+        b'{"a":1.0}',
+    ]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "texts"),
+    [
+        (dt.date(2020, 1, 1), dt.datetime(2020, 1, 1, 5), ["2020-01-01", "2020-01-01T05:00:00"]),
+        (1.5, True, [1.5, True]),
+        ("abc", b"a", ["abc", "61"]),
+    ],
+)
+def test_nested_values_keep_their_types(
+    cluster: sl.Cluster, producer: sl.Producer, first: Any, second: Any, texts: list[Any]
+) -> None:
+    producer.send_table("t", pd.DataFrame({"a": [{"x": [first]}, {"x": [second]}]}))
+    found = [message.json()["a"]["x"][0] for message in KafkaTopic("t", cluster).messages()]
+    assert repr(found) == repr(texts)
+
+
+def test_whole_floats_as_keys_of_objects_warn(producer: sl.Producer) -> None:
+    frame = pd.DataFrame({"id": [7, None], "n": [1, 2]}).replace({np.nan: None})
+    for data in (frame, frame.to_dict("records")):
+        with pytest.warns(UserWarning, match="floats of integers"):
+            producer.send_table("t", data, key="id")
