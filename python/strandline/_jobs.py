@@ -115,6 +115,10 @@ class JobRunner(Runner[Job]):
         """Return whether the handler has accepted, released or rejected the job."""
         return job.decided
 
+    async def is_committed(self, _job: Job) -> bool:
+        """Return `False`: no transaction includes a job."""
+        return False
+
     def finish(self, job: Job) -> bool:
         """Accept a job, unless its handler has decided. Returns `False` if a rejected job needs its dead letter."""
         if job.decided:

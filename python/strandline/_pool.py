@@ -69,6 +69,9 @@ class Outcomes(Protocol[T]):
     def is_decided(self, message: T) -> bool:
         """Return whether the handler itself has decided about the message, so that it is not tried again."""
 
+    async def is_committed(self, message: T) -> bool:
+        """Return whether a transaction of its handler has committed the message, so that it is done."""
+
     def finish(self, message: T) -> bool:
         """Handle a message whose handler has returned. Returns `False` if it must be given up nevertheless."""
 
@@ -159,6 +162,9 @@ class Pool(Generic[M]):
                 self.outcomes.crashed(message)
             raise error
         place = f"{message.topic}-{message.partition} at offset {message.offset}"
+        if await self.outcomes.is_committed(message):
+            LOG.warning("%s was committed by the transaction of its handler, which then failed: %r", place, error)
+            return self.outcomes.finish(message)
         if self.outcomes.is_decided(message):
             LOG.warning("%s was decided by its handler, which then failed: %r", place, error)
         elif task.failures < self.rules.retries:

@@ -17,6 +17,7 @@ from strandline._ledger import Ledger, listed
 from strandline._pool import IN_WORK, Rules
 from strandline._runner import Runner
 from strandline._strandline import AsyncConsumer, Message
+from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Hashable
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from strandline._pool import Worked
     from strandline._strandline import Consumer
     from strandline.scan import Progress
-    from strandline.types import CommittedOffset, TopicPartition
+    from strandline.types import CommittedOffset
 
     _Order: TypeAlias = Literal["key", "partition", "none"]
     _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
@@ -67,6 +68,8 @@ class Processor(Runner[Message]):
         self.closes = False
         # The last message whose handler has sent offsets to a transaction, by partition.
         self.transacted: dict[tuple[str, int], Message] = {}
+        # The offsets that it has sent.
+        self.sent: dict[TopicPartition, CommittedOffset] = {}
 
     async def feed(self) -> None:
         """Give the pool all messages, until the consumer is at its end and they are done."""
@@ -93,6 +96,10 @@ class Processor(Runner[Message]):
                 await self._commit_if_due()
             except Exception as wrong:  # the caller raises it, after the handlers have ended
                 self.fail(wrong)
+        # A handler may have been cancelled after its transaction.
+        for message in list(self.transacted.values()):
+            if self.ledger.is_open(message) and not self.control.is_abandoned and await self.is_committed(message):
+                self.ledger.finish(message)
         deadline = time.monotonic() + PATIENCE
         while error := await self._commit():
             if self.control.is_abandoned or not isinstance(error, REBALANCING) or time.monotonic() > deadline:
@@ -132,7 +139,9 @@ class Processor(Runner[Message]):
         self.transacted[message.topic, message.partition] = message
         # No commit of the loop begins shortly before the next transaction, which it could overwrite.
         self.next_commit = time.monotonic() + INTERVAL
-        return self.ledger.offsets_with(message)
+        offsets = self.ledger.offsets_with(message)
+        self.sent.update(offsets)
+        return offsets
 
     def sought(self, partitions: list[TopicPartition]) -> None:
         """Note that the program has set the position in these partitions."""
@@ -248,6 +257,19 @@ class Processor(Runner[Message]):
     def is_decided(self, _message: Message) -> bool:
         """Return `False`: only jobs are decided by their handlers."""
         return False
+
+    async def is_committed(self, message: Message) -> bool:
+        """Return whether the group has the offsets that the message's handler has sent to a transaction."""
+        name = TopicPartition(message.topic, message.partition)
+        # After a seek, they may be those of an earlier pass.
+        if self.transacted.get(name) is not message or name not in self.sent or name in self.ledger.sought:
+            return False
+        try:
+            known = (await self.pool.result(self.consumer.committed([name]))).get(name)
+        except errors.KafkaError as error:
+            LOG.warning("could not read whether a transaction has committed a message, so it is repeated: %s", error)
+            return False
+        return known is not None and known[:2] == self.sent[name][:2] and known.offset > message.offset
 
     def finish(self, message: Message) -> bool:
         """Note that a message is done."""

@@ -184,3 +184,37 @@ def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, to
     queue_of(cluster, topic, 2100).close()
     queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=1)
     assert queue.run(lambda job: job.offset == 0 and threading.Event().wait(4), workers=4).done == 2100
+
+
+@pytest.mark.parametrize("end", ["cancelled", "raises", "aborts"])
+def test_a_message_that_its_transaction_has_committed_is_done(cluster: sl.Cluster, topic: sl.Topic, end: str) -> None:
+    queue_of(cluster, topic, 3).close()
+    output, failures = cluster.create_topic(f"{topic.name}-out"), [ValueError()]
+
+    async def main() -> None:
+        options: dict[str, Any] = {"group_id": output.name, "auto_offset_reset": "earliest", "stop_at_end": True}
+        async with (
+            cluster.async_consumer(topic.name, **options) as consumer,
+            cluster.async_producer(transactional_id=output.name) as producer,
+        ):
+
+            async def handle(message: sl.Message) -> None:
+                fails = message.offset == 1 and failures and failures.pop()
+                async with producer.transaction() as transaction:
+                    await producer.send(output.name, message.value)
+                    await transaction.send_offsets(consumer)
+                    if fails and end == "aborts":
+                        raise fails
+                if fails and end == "raises":
+                    raise fails
+                if fails:
+                    processing.cancel()
+                    await asyncio.Event().wait()
+
+            processing = asyncio.ensure_future(consumer.process(handle, order="partition", retries=1, backoff=0))
+            await asyncio.gather(processing, return_exceptions=end == "cancelled")
+
+    for _ in range(2):
+        asyncio.run(main())
+    until("all are there", lambda: output.scan().count() >= 3)
+    assert output.scan().to_pyarrow()["value"].to_pylist() == [b"0", b"1", b"2"]
