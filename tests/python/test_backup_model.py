@@ -50,6 +50,8 @@ class Topic:
     committed: dict[int, int] = field(default_factory=dict)
     #: How many records the share group had finished, from each time on.
     finished: list[tuple[int, int]] = field(default_factory=list)
+    #: A share group that began after the time of a restore keeps its position, and is listed once a member joins.
+    is_listed: bool = True
     max_message_bytes: int = 1_000_000
 
 
@@ -202,6 +204,7 @@ class World:
         waiting = jobs.records[jobs.finished[-1][1] if jobs.finished else 0 :]
         life.cluster.admin().alter_configs(group="workers", set={"share.isolation.level": "read_committed"})
         assert work(life.cluster, "jobs", len(waiting)) == [(record.offset, record.value) for record in waiting]
+        jobs.is_listed = True
         jobs.finished.append((life.cluster.clock.timestamp, len(jobs.records)))
 
     def tier(self, _life: Life) -> None:
@@ -267,6 +270,7 @@ class World:
             topic.records = [record for record in topic.records if record.timestamp < moment]
             topic.rows = [record for record in topic.rows if record.timestamp < moment]
             earlier = [count for time, count in topic.finished if time < moment]
+            topic.is_listed &= bool(earlier) or not topic.finished
             topic.finished = [
                 (0, min(count, len(topic.records))) for count in earlier or [n for _, n in topic.finished]
             ]
@@ -280,7 +284,9 @@ class World:
             left = rows_of(cluster.topic("accounts").scan().to_pyarrow())
             assert set(left) <= set(topics["accounts"].records)
             topics["accounts"].records = left
-        self.add(cluster, topics, has_lost_table)
+        restored = self.add(cluster, topics, has_lost_table)
+        if not topics["jobs"].is_listed:
+            self.accept(restored)
 
     def restore_from_store(self, life: Life) -> None:
         """Restore `orders` from the store: beside its cluster, or in its place after the loss of all disks."""
@@ -303,7 +309,7 @@ class World:
         expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
         assert {tuple(key): at.offset for key, at in cluster.admin().list_offsets("readers").items()} == expected
         jobs = life.topics["jobs"]
-        if jobs.finished and (count := jobs.finished[-1][1]):
+        if jobs.finished and (count := jobs.finished[-1][1]) and jobs.is_listed:
             start = cluster.group("workers").jobs()["jobs", 0].start
             assert [record for record in jobs.records if record.offset < start] == jobs.records[:count]
         assert cluster.topic("orders").configs()["max.message.bytes"].value == str(orders.max_message_bytes)
