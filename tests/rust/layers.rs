@@ -82,6 +82,7 @@ const UNSAFE: &[&str] = &[
     "src/log/fs",
     "src/common/buffer.rs",
     "src/protocol/primitives/string.rs",
+    "src/security/kerberos/exit.rs",
     "src/security/kerberos/library.rs",
     "src/python/",
 ];
