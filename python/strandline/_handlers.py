@@ -71,7 +71,15 @@ def wait_for(result: object) -> None:
 async def await_for(result: object) -> None:
     """Await the work that a handler has returned in an event loop, if any."""
     if isinstance(result, Future):
-        await await_for(await asyncio.wrap_future(result))
+        # An asyncio future cannot take over a `StopIteration`, so it only learns of the end.
+        ended: Future[None] = Future()
+        ended.set_running_or_notify_cancel()
+        result.add_done_callback(lambda _: ended.set_result(None))
+        try:
+            await asyncio.wrap_future(ended)
+        finally:
+            result.cancel()
+        await await_for(result.result())
     elif inspect.isawaitable(result):
         # An `async def` may return work too.
         if (returned := await result) is not None:

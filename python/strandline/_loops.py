@@ -45,6 +45,9 @@ def check_caller() -> bool:
             sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
             raise TypeError(sentence)
         if not code.co_flags & _GENERATORS:
+            # Before Python 3.12 a traceback keeps the iterator of a comprehension, which has no `break`.
+            if code.co_name in ("<listcomp>", "<setcomp>", "<dictcomp>"):
+                return True
             return is_wrapped and opcode.opname[code.co_code[frame.f_lasti]] == "FOR_ITER"
         if code.co_flags & _ASYNC_GENERATOR:
             return True

@@ -269,7 +269,9 @@ class Processor(Runner[Message]):
         except errors.KafkaError as error:
             LOG.warning("could not read whether a transaction has committed a message, so it is repeated: %s", error)
             return False
-        return known is not None and known[:2] == self.sent[name][:2] and known.offset > message.offset
+        if known is None or known[:2] != self.sent[name][:2]:
+            return False
+        return known.offset > message.offset or any(first <= message.offset <= last for first, last in listed(known))
 
     def finish(self, message: Message) -> bool:
         """Note that a message is done."""

@@ -1,6 +1,7 @@
 """Work that a handler only starts, topics that are deleted under a worker, and the broker's dead letters."""
 
 import asyncio
+import contextlib
 import multiprocessing
 import signal
 import threading
@@ -218,3 +219,19 @@ def test_a_message_that_its_transaction_has_committed_is_done(cluster: sl.Cluste
         asyncio.run(main())
     until("all are there", lambda: output.scan().count() >= 3)
     assert output.scan().to_pyarrow()["value"].to_pylist() == [b"0", b"1", b"2"]
+
+
+def test_a_comprehension_keeps_the_job_that_fails(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with queue_of(cluster, topic, 2) as queue:
+        with contextlib.suppress(ZeroDivisionError):
+            _ = [1 / (1 - job.offset) for job in queue]
+        assert queue.next(60).offset == 1
+
+
+def test_a_future_that_stops_an_iteration_is_a_failed_try(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def main() -> Any:
+        queue = queue_of(cluster, topic, 1, "async_")
+        return await queue.run(lambda _: pool.submit(next, iter(())), retries=0, progress=lambda *_: queue.stop())
+
+    with ThreadPoolExecutor() as pool:
+        assert asyncio.run(main()) == (0, 1)

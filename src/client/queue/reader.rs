@@ -294,7 +294,16 @@ impl Inner {
             let jobs = u64::try_from(report.last - report.first + 1).unwrap_or(0);
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
-                (Kind::Renew, code) => state.locks.renewed(node, *report, code == ErrorCode::NONE, now),
+                (Kind::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
+                (Kind::Renew, code) => {
+                    state.locks.renewed(node, *report, false, now);
+                    let (group, index, Report { first, last, .. }) =
+                        (&self.config.group_id, report.partition.1, report);
+                    tracing::warn!(
+                        "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
+                         they may run again: {code}"
+                    );
+                }
                 (Kind::Gap, _) | (Kind::HandBack, ErrorCode::NONE) => {}
                 (Kind::Accept | Kind::DeadLetter, ErrorCode::NONE) => state.counts.accepted += jobs,
                 (Kind::Release, ErrorCode::NONE) => state.counts.released += jobs,
