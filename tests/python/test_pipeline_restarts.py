@@ -239,3 +239,22 @@ def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> No
     cluster.admin().delete_records({("in", 0): 2})
     send(cluster, [3])
     assert run(cluster, query, window=None) == [2, 4, 6]
+
+
+def test_a_value_without_the_key_column_has_the_key_of_its_record(cluster: sl.Cluster) -> None:
+    put(cluster, {"c": "NO"}, topic="users", key="ada")
+    put(cluster, {"c": "SE", "k": "bob"}, topic="users", key="bob")
+    put(cluster, None, topic="users", key=b"\xff")
+    put(cluster, {"k": "ada"}, {"k": "bob"})
+    inputs = {"events": "in", "users": sl.table("users", key="k")}
+    joined = pipeline(cluster, "SELECT c FROM events LEFT JOIN users USING (k)", inputs=inputs, window=None).preview()
+    assert sorted(joined["c"]) == ["NO", "SE"]
+
+
+def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
+    frames = {"events": pa.table({"ts": [1, 2], "window_start": ["a", "b"]})}
+    query = 'SELECT window_start, list(ts ORDER BY ts) AS ts, max("value.window_start") AS own FROM events GROUP BY 1'
+    found = pipeline(cluster, query).apply(frames, frame="pyarrow")
+    assert found.select(["ts", "own"]).to_pylist() == [{"ts": [1, 2], "own": "b"}]
+    with pytest.raises(sl.PipelineError, match="cast it to VARCHAR"):
+        pipeline(cluster, "SELECT '12:00:00+02'::timetz AS t FROM events").apply(frames)

@@ -126,7 +126,10 @@ class Reader:
     def _checked(self, scan: Scan) -> Scan:
         topic_id = scan._native.state()["topic_id"]
         if self.topic_id not in (None, topic_id):
-            raise self.spec.needs_reset(f"topic {self.input.topic} was deleted and created again")
+            problem = f"topic {self.input.topic} was deleted and created again"
+            if isinstance(self.input, Table):
+                raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
+            raise self.spec.needs_reset(problem)
         self.topic_id = topic_id
         return scan
 
@@ -197,7 +200,7 @@ class Reader:
             table = table.drop_columns("error")
         if isinstance(self.input, Table):
             own[TOMBSTONE] = table[TOMBSTONE]
-            table, own[KEY] = self._keyed(table.drop_columns(TOMBSTONE), self.input.key)
+            table, own[KEY] = self._keyed(table.drop_columns(TOMBSTONE), self.input.key, table[TOMBSTONE])
         elif self.spec.window is not None:
             time = (
                 self.columns.get(self.input.time, self.input.time)
@@ -216,13 +219,18 @@ class Reader:
             table = table.append_column(name, column)
         return table
 
-    def _keyed(self, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
-        """Return the rows of a table with its key column, and the identity of each."""
+    def _keyed(self, table: pa.Table, column: str, is_deleted: Any) -> tuple[pa.Table, Any]:
+        """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
         keys = table["key"]
         is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
         identity = keys.cast(pa.large_binary()) if is_bytes else _as_bytes(keys)
-        if column in table.column_names:
-            return table, pc.coalesce(identity, _as_bytes(table[column])) if identity.null_count else identity
+        has_column = column in table.column_names
+        if has_column:
+            identity = pc.coalesce(identity, _as_bytes(table[column])) if identity.null_count else identity
+            is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(is_deleted)))
+            if not pc.any(is_lacking).as_py():
+                return table, identity
+            keys = pc.if_else(is_lacking, keys, None)
         advice = f'give input {self.name!r} a key_format such as "int64"'
         try:
             values = keys.cast(pa.large_string()) if is_bytes else keys
@@ -231,7 +239,14 @@ class Reader:
         if values is None or (is_bytes and pc.any(pc.starts_with(values, "\0")).as_py()):
             sentence = f"the keys of topic {self.input.topic} are no text, and its values lack {column!r}: {advice}"
             raise PipelineError(sentence)
-        return table.append_column(column, values), identity
+        if not has_column:
+            return table.append_column(column, values), identity
+        try:
+            values = pc.coalesce(table[column], values.cast(table[column].type))
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            sentence = f"a value of topic {self.input.topic} lacks {column!r}, and its key is no {table[column].type}"
+            raise PipelineError(f"{sentence}: {advice}") from error
+        return table.set_column(table.column_names.index(column), column, values), identity
 
 
 def _as_bytes(values: Any) -> Any:

@@ -166,8 +166,7 @@ class Query:
         table = table.sort_by([(column, "ascending") for column in (TIME, *exact, PARTITION, OFFSET)])
         starts = floor(table[TIME], self.spec.window).cast(INSTANT)
         table = visible(table)
-        if "window_start" in table.column_names:
-            table = table.drop_columns("window_start")
+        table = table.rename_columns([f"value.{it}" if it == "window_start" else it for it in table.column_names])
         return table.append_column("window_start", starts)
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
@@ -190,7 +189,7 @@ class Query:
             self._connection.register(name, _for_sql(name, table))
         result = self._connection.sql(query)
         for column, kind in zip(result.columns, map(str, result.types), strict=True):
-            if kind.rstrip("[]") in ("UHUGEINT", "BIGNUM"):
+            if kind.rstrip("[]") in ("UHUGEINT", "BIGNUM", "BIT", "VARIANT", "TIME WITH TIME ZONE"):
                 raise PipelineError(f"column {column!r} is {kind}, which DuckDB exports wrongly: cast it to VARCHAR")
         table = pa.table(result)
         if self.spec.value_format != "protobuf":
@@ -202,5 +201,6 @@ class Query:
     def _sorted(self, table: pa.Table) -> pa.Table:
         """Sort a result by its times, so that a pipeline that reads it rejects nothing."""
         times = dict.fromkeys(["window_start", *(rows.time for rows in self.spec.rows.values())])
-        columns = [name for name in times if name in table.column_names and not pa.types.is_null(table[name].type)]
+        unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary)
+        columns = [it for it in times if it in table.column_names and not any(of(table[it].type) for of in unsortable)]
         return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table

@@ -185,7 +185,8 @@ class Store:
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
-            row, error = sent.failed[0]
+            # The other rows of a batch fail with the one that was refused.
+            row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
             if error.retriable or isinstance(error, _OF_TRANSACTION):
                 raise error
             sentence = (
