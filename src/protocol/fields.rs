@@ -1,6 +1,6 @@
 //! The fields of a message by their names, for code that treats all messages alike.
 //!
-//! [`message!`](crate::message) implements [`Fields`] for each struct. Reading a message this way is slower
+//! [`message!`](crate::message!) implements [`Fields`] for each struct. Reading a message this way is slower
 //! than using its struct, so use it only where speed does not matter, such as for error responses.
 
 use std::any::Any;

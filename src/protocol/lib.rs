@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the APIs and their versions | [`api`] |
 //! | the fields of one API | its file in [`messages`] |
-//! | how a message's table becomes code | [`message`] |
+//! | how a message's table becomes code | [`mod@message`] |
 //! | ints, strings, arrays, tagged fields and their limits | [`primitives`] |
 //! | code that treats all messages alike | [`fields`], [`refusal`] |
 //! | the headers before a message in a frame | [`headers`], [`frame`] |

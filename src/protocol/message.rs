@@ -1,4 +1,4 @@
-//! Builds messages from tables: the macro [`message!`](crate::message) and the traits [`Message`] and
+//! Builds messages from tables: the macro [`message!`](crate::message!) and the traits [`Message`] and
 //! [`Request`].
 //!
 //! A message is declared once, as a table with one line per field. The struct, its defaults, and the code that reads,
@@ -153,7 +153,7 @@ pub trait Request: Message {
     type Response: Message;
 }
 
-/// Declares messages as tables; see [the module](crate::message).
+/// Declares messages as tables; see [the module](mod@crate::message).
 #[macro_export]
 macro_rules! message {
     ($(
