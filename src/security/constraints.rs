@@ -28,7 +28,9 @@ pub(crate) fn allow_client<'a>(
         certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
     };
     let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
-    let names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    // A host is ASCII, so without the zeros of UTF-16 and UTF-32 it is the same in every type of string.
+    let text = |name: &[u8]| name.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>();
+    let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
     let mut hosts =
         names.filter(|name| !has_names && name.contains('.')).filter_map(|name| ServerName::try_from(name).ok());
     may(&certificate, KeyUsage::digital_signature)
@@ -39,7 +41,7 @@ pub(crate) fn allow_client<'a>(
 
 /// Returns whether a CA's extended key usage allows clients. rustls checks it in all CAs but the trusted one.
 fn is_for_clients(ca: &X509Certificate<'_>) -> bool {
-    ca.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.any || usage.value.client_auth))
+    ca.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
 }
 
 /// Returns the CAs above a certificate.

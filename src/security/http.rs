@@ -172,11 +172,21 @@ async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &Url) -> Resul
 /// A pending result. Unless it is boxed for any type of stream, the compiler cannot prove that it is `Send`.
 type Pending<T> = BoxFuture<'static, Result<T, String>>;
 
+/// Returns the settings that read what old servers and gateways send: many headers, folded ones, and spaces before colons.
+fn lenient() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .max_headers(1_000)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true);
+    builder
+}
+
 /// Returns the response to a request, with at most `largest` bytes.
 fn round_trip(stream: impl Stream, request: Request<Full<Bytes>>, largest: usize) -> Pending<(Response, HeaderMap)> {
     Box::pin(async move {
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+            lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
         let receiving = async move {
             let (head, mut frames) =
                 sender.send_request(request).await.map_err(|error| explained(&error))?.into_parts();
@@ -200,7 +210,7 @@ fn tunnel(stream: impl Stream, at: &str, authorization: Option<&Secret>) -> Pend
     let request = request.body(Full::new(Bytes::new())).map_err(|error| explained(&error));
     Box::pin(async move {
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+            lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
         let opening = async move {
             let response = sender.send_request(request?).await.map_err(|error| explained(&error))?;
             if !response.status().is_success() {

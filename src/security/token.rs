@@ -28,11 +28,17 @@ pub struct Token {
     pub expires: Option<Timestamp>,
 }
 
+/// The end of the year 9999, in seconds since 1970. Sums with it do not overflow.
+const LAST_SECOND: Timestamp = 253_402_300_799;
+
 impl Token {
     /// Creates a token. If it is a JWT and no expiry is given, the expiry is read from it.
     pub fn new(value: impl Into<String>, expires: Option<Timestamp>) -> Token {
         let value = Secret::new(value);
-        let expires = expires.or_else(|| Some(claims(value.reveal())?.get("exp")?.as_f64()? as Timestamp * 1000));
+        let expires = expires.or_else(|| {
+            let seconds = claims(value.reveal())?.get("exp")?.as_f64()? as Timestamp;
+            Some(seconds.clamp(0, LAST_SECOND) * 1000)
+        });
         Token { value, expires }
     }
 }
@@ -232,6 +238,15 @@ mod tests {
         let expected = ["1", "1", "2", "2", "2"].map(|token| Some(token.to_owned()));
         assert_eq!(seen, expected);
         assert!(tokens.current(&transport, &clock).await.is_err());
+    }
+
+    #[test]
+    fn an_absurd_expiry_does_not_overflow() {
+        let expires = |exp: &str| {
+            let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"exp":{exp}}}"#));
+            Token::new(format!("e30.{claims}."), None).expires
+        };
+        assert_eq!([expires("1e30"), expires("-1e30")], [Some(LAST_SECOND * 1000), Some(0)]);
     }
 
     #[test]

@@ -469,6 +469,29 @@ mod tests {
     }
 
     #[test]
+    fn a_common_name_in_any_type_of_string_is_checked() {
+        use rcgen::DnValue::{BmpString, TeletexString, UniversalString};
+        let (now, name) = (UnixTime::since_unix_epoch(Duration::from_secs(NOW)), "app.b.test");
+        for value in [
+            BmpString(name.try_into().unwrap()),
+            TeletexString(name.try_into().unwrap()),
+            UniversalString(name.try_into().unwrap()),
+        ] {
+            for (domain, is_accepted) in [("a.test", false), ("b.test", true)] {
+                let [root, intermediate, leaf] = chain(name, |all| {
+                    let permitted_subtrees = vec![rcgen::GeneralSubtree::DnsName(domain.to_owned())];
+                    all[0].name_constraints =
+                        Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+                    all[2].distinguished_name.push(rcgen::DnType::CommonName, value.clone());
+                    all[2].is_ca = rcgen::IsCa::ExplicitNoCa;
+                });
+                let trust = ClientTrust::new(provider(), vec![root], true).unwrap();
+                assert_eq!(trust.verify_client_cert(&leaf, &[intermediate], now).is_ok(), is_accepted, "{value:?}");
+            }
+        }
+    }
+
+    #[test]
     fn weak_signatures_are_named() {
         let weak = verify(0, 4, "localhost", NOW).unwrap_err();
         assert!(weak.contains("CN=localhost was signed with SHA-1"), "{weak}");
