@@ -194,3 +194,8 @@ def test_whole_floats_as_keys_of_objects_warn(producer: sl.Producer) -> None:
     for data in (frame, frame.to_dict("records")):
         with pytest.warns(UserWarning, match="floats of integers"):
             producer.send_table("t", data, key="id")
+
+
+def test_the_zone_of_a_date_is_no_time_of_day(cluster: sl.Cluster) -> None:
+    with pytest.raises(ValueError, match="ISO 8601"):
+        cluster.topic("t").scan(start="2013-01-01+09:00")

@@ -256,6 +256,10 @@ pub(crate) fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         if let Some(moment) = datetime::parse(digits) {
             return Ok(moment);
         }
+        // Python would read the zone of a date as its time of day.
+        if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
+            return Err(refused());
+        }
         // Python accepts more forms of ISO 8601, such as weeks.
         class.call_method1("fromisoformat", (text,))?
     } else if value.is_instance(&class)? {
