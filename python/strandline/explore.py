@@ -230,7 +230,7 @@ def replay(
             )
         existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
         compared = comparison.chosen(topics, written, existing)
-        return comparison.differences(forks["new"], forks["old"], compared, ignore, by)
+        return comparison.differences(forks["new"], forks["old"], compared, ignore, by, recorded)
 
 
 def _check_positive(**values: float) -> None:

@@ -258,3 +258,35 @@ def breaks_the_tracer(run: Run) -> None:
 def test_an_error_of_the_explorer_is_no_finding() -> None:
     with pytest.raises(ExplorationError, match=r"(?s)the explorer has failed.*TypeError"):
         explore(breaks_the_tracer, schedule="hold:OffsetCommit:orders[0]@1", **OPTIONS)
+
+
+def ignores_the_flush(run: Run) -> None:
+    consumer = subscribed(run, {"enable.auto.commit": False})
+    producer = Producer(run.producer_config("librdkafka"))
+    while not run.stopping:
+        if message := consumer.poll(0.05):
+            producer.produce("invoices", message.value())
+            producer.flush(2)
+            consumer.commit(message, asynchronous=False)
+    consumer.close()
+
+
+def test_a_commit_after_a_flush_that_has_timed_out_is_found() -> None:
+    report = explore(ignores_the_flush, **{**OPTIONS, "outcome": None, "schedule": "hold:Produce#1"})
+    assert [finding.result.verdict for finding in report.findings] == ["lost"], report
+
+
+def writes_states(run: Run, states: list[str]) -> None:
+    with sl.connect(run.bootstrap_servers) as client, client.producer() as producer:
+        list(client.consumer("orders", group_id="billing", auto_offset_reset="earliest", stop_at_end=True))
+        for state in states:
+            producer.send("states", state, key="k", partition=0).result()
+
+
+def test_an_old_record_in_another_partition_hides_no_changed_order() -> None:
+    versions = (partial(writes_states, states=states) for states in (["open", "paid"], ["paid", "open"]))
+    with sl.Cluster() as cluster, cluster.producer() as producer:
+        shop.three_orders(cluster)
+        cluster.create_topic("states", partitions=2)
+        producer.send("states", "old", key="k", partition=1).result()
+        assert len(replay(cluster, *versions)) == 2

@@ -34,9 +34,14 @@ def chosen(topics: Sequence[str] | None, written: Collection[str], existing: Col
 
 
 def differences(
-    new: Cluster, old: Cluster, topics: list[str], ignore: Sequence[str], by: Literal["key", "offset"]
+    new: Cluster,
+    old: Cluster,
+    topics: list[str],
+    ignore: Sequence[str],
+    by: Literal["key", "offset"],
+    recorded: Cluster,
 ) -> Differences:
-    """Return the differences of these topics. This may rewrite them in both clusters."""
+    """Return the differences of these topics in two forks of `recorded`. This may rewrite them in both."""
     ignored = ["timestamp", "offset", *ignore]
     found = new.diff(old, topics=topics, ignore=ignored, by=by)
     if not found or by != "key":
@@ -46,7 +51,8 @@ def differences(
         if _partitions(new, topic) == _partitions(old, topic) == 1:
             continue
         ours, theirs = committed(new.bootstrap_servers, topic), committed(old.bootstrap_servers, topic)
-        if matched := pairs(ours, theirs, ignore):
+        ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
+        if matched := pairs(ours, theirs, ignore, ends):
             keys = [uuid4().bytes for _ in matched]
             _rewrite(new, topic, ours, dict(zip(matched.keys(), keys, strict=True)))
             _rewrite(old, topic, theirs, dict(zip(matched.values(), keys, strict=True)))
@@ -54,9 +60,17 @@ def differences(
     return new.diff(old, topics=topics, ignore=ignored, by=by) if is_rewritten else found
 
 
-def pairs(ours: Sequence[Message], theirs: Sequence[Message], ignore: Sequence[str]) -> dict[int, int]:
-    """Return the indexes of equal records whose key is in several partitions on either side."""
-    unordered = _spread_keys(ours) | _spread_keys(theirs)
+def pairs(
+    ours: Sequence[Message], theirs: Sequence[Message], ignore: Sequence[str], ends: Sequence[int] = ()
+) -> dict[int, int]:
+    """Return the indexes of equal records whose key the versions have written to several partitions, after `ends`."""
+    written = [
+        [one for one in side if one.partition >= len(ends) or one.offset >= ends[one.partition]]
+        for side in (ours, theirs)
+    ]
+    # A key with older records has no order either if the versions have chosen different partitions.
+    known = {one.key for one in ours if one.partition < len(ends) and one.offset < ends[one.partition]}
+    unordered = _spread_keys(written[0]) | _spread_keys(written[1]) | (_spread_keys(written[0] + written[1]) & known)
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
     for at, message in enumerate(theirs):
         if message.key in unordered:

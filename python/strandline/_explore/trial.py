@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import linecache
 import math
+import re
 import signal
 import time
 from itertools import pairwise
@@ -42,6 +43,9 @@ _BEFORE_SIGTERM = 0.5
 _GRACE = 2.0
 # How long a finished program gets to begin with a seeded topic that it has not read.
 _LATE_INPUT = 3.0
+# How long a Produce is held for a line that waits with a timeout.
+_LONGEST_HOLD = 11.0
+_WITH_TIMEOUT = re.compile(r"\b(flush|result)\(\s*[^)\s]|\bget\(timeout|\bwait_for\(")
 _RESTARTS = 5
 # The names of the faults in the broker's list of requests.
 _LABELS = {"hold": "held", "kill-after": "response held", "lose": "response lost"}
@@ -279,6 +283,8 @@ class Trial:
             self._last_fault = moment(row)
             if fault.kind == "hold":
                 self._wait_quiet(may_commit=fault.point.api != "OffsetCommit")
+                if fault.point.api == "Produce":
+                    self._outlast_timeout(current)
             if fault.kind != "lose":
                 self._kill(current, "the program is killed")
                 return True
@@ -328,6 +334,20 @@ class Trial:
             ticks = ticks + 1 if len(self._progress) == known else 0
             if self._rules.hides_timer and self._traffic.commits_since(began):
                 earliest = began
+
+    def _outlast_timeout(self, current: Instance) -> None:
+        """Hold on if the program waits with a timeout, as in `flush(5)`, because it may commit after that."""
+
+        def last_line() -> dict[str, Any] | None:
+            return next((event for event in reversed(current.events) if event["event"] == "line"), None)
+
+        waiting = last_line()
+        if waiting is None or not _WITH_TIMEOUT.search(linecache.getline(waiting["file"], waiting["line"])):
+            return
+        until = waiting["time"] + min(_LONGEST_HOLD, self._rules.timeout)
+        self._wait(lambda: last_line() is not waiting or current.exit_code is not None or time.time() > until)
+        self._progress.append(time.time())
+        self._wait_quiet(may_commit=True)
 
     def _kill(self, current: Instance, text: str | None) -> None:
         current.signal(signal.SIGKILL)
