@@ -258,3 +258,29 @@ def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
     assert found.select(["ts", "own"]).to_pylist() == [{"ts": [1, 2], "own": "b"}]
     with pytest.raises(sl.PipelineError, match="cast it to VARCHAR"):
         pipeline(cluster, "SELECT '12:00:00+02'::timetz AS t FROM events").apply(frames)
+
+
+def test_a_renamed_window_is_sorted_and_a_time_is_rounded_down(cluster: sl.Cluster) -> None:
+    frames = {"events": pa.table({"ts": ["1965-12-31T23:59:59.9999999Z", "1966-01-01T00:00:01Z"]})}
+    found = pipeline(cluster, "SELECT window_start AS second FROM events ORDER BY 1 DESC").apply(frames)
+    assert [moment.year for moment in found["second"]] == [1965, 1966]
+
+
+def test_a_field_named_timestamp_is_not_ignored_in_silence(cluster: sl.Cluster) -> None:
+    put(cluster, {"ts": 1, "timestamp": 1})
+    with pytest.warns(UserWarning, match='time="value.timestamp"'):
+        pipeline(cluster, inputs={"events": "in"}).preview()
+
+
+def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
+    def same(events: pd.DataFrame) -> pd.DataFrame:
+        return events
+
+    table = pa.table(
+        {
+            "map": pa.array([[("a", "b")]], pa.map_(pa.string(), pa.string())),
+            "times": pa.array([[1]], pa.list_(pa.timestamp("ns", "UTC"))),
+            "inner": pa.array([{"x": 0.1}], pa.struct({"x": pa.float32()})),
+        }
+    )
+    assert pipeline(cluster, same, window=None).apply({"events": table}, frame="pyarrow").equals(table)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import math
+import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -38,7 +39,7 @@ def parse_times(texts: Any) -> Any:
             with suppress(pa.ArrowInvalid):
                 return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
             with suppress(pa.ArrowInvalid):
-                return texts.cast(pa.timestamp("ns", zone)).cast(_PARSED, safe=False)
+                return pc.floor_temporal(texts.cast(pa.timestamp("ns", zone)), unit="microsecond").cast(_PARSED)
         if len(texts) == 1:
             return pa.nulls(1, _PARSED)
         return pa.concat_arrays([attempt(texts[: len(texts) // 2]), attempt(texts[len(texts) // 2 :])])
@@ -154,7 +155,7 @@ class Reader:
         if self._empty is None:
             self._infer()
             if self.fields is None and self._has_fields:
-                sentence = f"input {self.name!r} has no columns, because topic {self.input.topic} has no record yet"
+                sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
                 raise PipelineError(f"{sentence}: give the input a schema")
             self._empty = self.read({index: (end, end) for index, (_, end) in self.bounds().items()}).slice(0, 0)
         return self._empty
@@ -207,6 +208,9 @@ class Reader:
                 if isinstance(self.columns, dict)
                 else self.input.time
             )
+            if time == "timestamp" and "value.timestamp" in table.column_names:
+                sentence = f"the time of input {self.name!r} is the timestamp of each record, not its field timestamp"
+                warnings.warn(f'{sentence}: time="value.timestamp" takes the field', stacklevel=1)
             has_no_fields = self._has_fields and self.fields is None and time not in table.column_names
             timed = table.append_column(time, pa.nulls(table.num_rows)) if has_no_fields else table
             table = with_time(timed, time, self.name)

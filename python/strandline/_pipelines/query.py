@@ -38,16 +38,26 @@ def visible(table: pa.Table) -> pa.Table:
     return table.select([name for name in table.column_names if not name.startswith("__")])
 
 
+def _changes_as_object(kind: pa.DataType) -> bool:
+    """Return whether values of this type lose something within the objects that pandas makes of a nested column."""
+    is_lossy = pa.types.is_map(kind) or pa.types.is_temporal(kind) or kind in (pa.float32(), pa.float16())
+    return is_lossy or any(_changes_as_object(kind.field(at).type) for at in range(kind.num_fields))
+
+
 def to_frame(table: pa.Table, kind: str) -> Any:
     """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
     if kind == "pyarrow":
         return table
     if kind == "pandas":
         # Otherwise one null would make floats of a column's integers, in some calls only.
-        dtype = needs("pandas", "a pipeline on pandas frames").api.types.pandas_dtype
-        return table.to_pandas(
-            types_mapper=lambda it: dtype(_NULLABLE[it]) if it in _NULLABLE else None, integer_object_nulls=True
-        )
+        pandas = needs("pandas", "a pipeline on pandas frames")
+
+        def dtype(of: pa.DataType) -> Any:
+            if of in _NULLABLE:
+                return pandas.api.types.pandas_dtype(_NULLABLE[of])
+            return pandas.ArrowDtype(of) if pa.types.is_nested(of) and _changes_as_object(of) else None
+
+        return table.to_pandas(types_mapper=dtype, integer_object_nulls=True)
     frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
 
@@ -166,7 +176,9 @@ class Query:
         table = table.sort_by([(column, "ascending") for column in (TIME, *exact, PARTITION, OFFSET)])
         starts = floor(table[TIME], self.spec.window).cast(INSTANT)
         table = visible(table)
-        table = table.rename_columns([f"value.{it}" if it == "window_start" else it for it in table.column_names])
+        table = table.rename_columns(
+            [f"value.{it}" if re.fullmatch(r"(value\.)*window_start", it) else it for it in table.column_names]
+        )
         return table.append_column("window_start", starts)
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
@@ -200,7 +212,9 @@ class Query:
 
     def _sorted(self, table: pa.Table) -> pa.Table:
         """Sort a result by its times, so that a pipeline that reads it rejects nothing."""
-        times = dict.fromkeys(["window_start", *(rows.time for rows in self.spec.rows.values())])
+        # The query may have renamed the start of the window.
+        stamps = (it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type))
+        times = dict.fromkeys(["window_start", *(rows.time for rows in self.spec.rows.values()), *stamps])
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary)
         columns = [it for it in times if it in table.column_names and not any(of(table[it].type) for of in unsortable)]
         return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table
