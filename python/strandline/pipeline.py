@@ -71,7 +71,8 @@ def table(topic: str, *, key: str = "key", key_format: str = "binary", **options
     topic : str
         The name of the topic.
     key : str, default "key"
-        The column with the key. If the values have no such field, it is the record's key.
+        The column with the key. If the values have no such field, it is the record's key as text. The column `key`
+        itself is the record's key in its `key_format`, as in `rows`.
     key_format : str, optional
         The format of the records' keys if they are no text, as `key` of `Topic.scan`: "int64", "schema" and others.
     **options

@@ -250,3 +250,10 @@ def test_preview_needs_no_topic_for_the_own_output(cluster: sl.Cluster) -> None:
     counting = pipeline(cluster, query, inputs={"events": "in", "totals": totals}, window=None, key="name")
     assert counting.preview(frame="pyarrow").to_pylist() == [{"name": "all", "n": 2}]
     assert "out" not in cluster.admin().list_topics()
+
+
+def test_the_command_creates_a_topic_between_two_pipelines(cluster: sl.Cluster) -> None:
+    send(cluster, [1])
+    second = cluster.pipeline("second", "FROM out", inputs={"out": "out"}, output="end")
+    service._create_links([second, pipeline(cluster)])
+    assert second.run(until="latest").written == 0

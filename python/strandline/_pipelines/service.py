@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 import traceback
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -89,6 +90,7 @@ def main(arguments: list[str]) -> int:
     if not found:
         parser.error(f"{given.file} has no pipeline: assign the result of client.pipeline(...) to a variable")
     try:
+        _create_links(list(found.values()))
         if given.until:
             for name, pipeline in found.items():
                 print(f"{name}: {pipeline.run(until='latest')}")
@@ -101,6 +103,19 @@ def main(arguments: list[str]) -> int:
         traceback.print_exc()
         return 1
     return 0
+
+
+def _create_links(pipelines: list[Pipeline]) -> None:
+    """Create the outputs that other pipelines read, because those fail at their start without them."""
+    from strandline._pipelines.store import Store
+
+    for pipeline in pipelines:
+        others = [it._spec for it in pipelines if it is not pipeline]
+        read = {it.topic for spec in others for it in spec.rows.values()}
+        read |= {it.topic for spec in others for it in spec.tables.values()}
+        if (output := pipeline._spec.output) is not None and output in read:
+            with closing(Store(pipeline._spec, pipeline._client)) as store:
+                store.create(output)
 
 
 def _follow(pipelines: dict[str, Pipeline], address: str | None) -> None:
