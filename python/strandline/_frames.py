@@ -210,7 +210,7 @@ def _check_key(series: pandas.Series, name: str) -> None:
 
 
 def _warn_of_whole_floats(present: list[float], name: str) -> None:
-    """Warn of a key with nulls that may have come from pandas. Its type has no other way to be float, so it is sent."""
+    """Warn of a float key with nulls, which may have come from pandas. It is sent, because it may be meant as float."""
     if present and all(number % 1 == 0 for number in present):
         sentence = f"key: column {name!r} has whole floats and a null, so pandas may have made floats of integers"
         warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)

@@ -53,7 +53,7 @@ class JobRunner(Runner[Job]):
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
                 if native.ended or pool.is_idle():
                     break
-                # A slow job holds the jobs back that are far after it, so the queue may only seem idle.
+                # The broker locks no job far after a slow one, so more may follow when that has ended.
                 while not native.ended and not await pool.wait(pool.is_idle):
                     await self._rescue()
             elif job._is_last and self.dead_letters is not None:

@@ -28,7 +28,7 @@ def _at(millis: int) -> dt.datetime:
 
 
 def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
-    """Return a position as a state, because "latest" or "1h" would mean others at the next run."""
+    """Return the state that `reset` saves: a time or offsets, because "latest" and "1h" move with time."""
     topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
     if (time := _time_of(topics[0], start)) is not None:
         return {"start": time}
@@ -37,7 +37,7 @@ def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
 
 
 def first_offsets(spec: Spec, readers: Mapping[str, Reader], state: Mapping[str, Any]) -> tuple[int, dict[str, Ranges]]:
-    """Return what `first_ranges` does for a pipeline without windows so far, whose state may be of `fixed`."""
+    """Return `first_ranges` for a first run: from the start that `reset` has saved, or else from the spec's."""
     if "start" in state:
         return first_ranges(spec, readers, _at(state["start"]))
     if "starts" not in state:
