@@ -6,6 +6,7 @@ import os
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
 import uuid
 from contextlib import closing
@@ -290,3 +291,23 @@ def test_an_old_record_in_another_partition_hides_no_changed_order() -> None:
         cluster.create_topic("states", partitions=2)
         producer.send("states", "old", key="k", partition=1).result()
         assert len(replay(cluster, *versions)) == 2
+
+
+def hangs_or_loses(run: Run) -> None:
+    consumer = subscribed(run, {"enable.auto.commit": False})
+    lock = run.folder / "lock"
+    if lock.exists():
+        threading.Event().wait()
+    while not run.stopping:
+        if message := consumer.poll(0.05):
+            lock.touch()
+            lock.unlink()
+            consumer.commit(message, asynchronous=False)
+            shop.save(run, message.value())
+    consumer.close()
+
+
+def test_a_loss_does_not_wait_for_a_run_that_is_stuck() -> None:
+    report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 200})
+    assert [finding.result.verdict for finding in report.findings] == ["lost"], report
+    assert report.seconds < 200

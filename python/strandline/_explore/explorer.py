@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 # The runs without faults are idle for different times, so that the lines of idle polls have different counts.
 _LINGERS = (0.0, 0.25, 0.55)
+# How long lost or doubled work waits for the runs beside it, which may be stuck, in seconds.
+_STRAGGLING = 4.0
 
 
 @dataclass(frozen=True)
@@ -237,23 +239,28 @@ class Explorer:
                 running[self._pool.submit(self._play, schedule)] = at
             if not running:
                 break
-            for future in wait(running, return_when=FIRST_COMPLETED).done:
+            is_urgent = not options.find_all and any(finished[at][1].verdict != "stuck" for at in suspects)
+            patience = _STRAGGLING + self._rules.commit_interval if is_urgent else None
+            ended = wait(running, patience, FIRST_COMPLETED).done
+            for future in ended:
                 at, played = running.pop(future), future.result()
                 finished[at] = played, self._judged(played)
                 if self._fails(finished[at][1]):
                     suspects.append(at)
             # The runs that began earlier end first, so that the same story is reported each time.
-            if not running:
-                self._confirm([finished[at] for at in sorted(suspects)])
+            if not (running and ended):
+                suspects.sort(key=lambda at: (finished[at][1].verdict == "stuck", at))
+                self._confirm([finished[at] for at in suspects])
                 suspects.clear()
         ordered = [pair for _, pair in sorted(finished.items())]
         report.results += [result for _, result in ordered]
-        if waiting:
+        left = len(waiting) + len(running)
+        if left:
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
-            report.not_tried.append(f"{len(waiting)} of {len(schedules)} {what}, because {reason}")
+            report.not_tried.append(f"{left} of {len(schedules)} {what}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
-                report.warnings.append(f"max_runs={options.max_runs} leaves out {len(waiting)} single faults")
+                report.warnings.append(f"max_runs={options.max_runs} leaves out {left} single faults")
         return [played for played, result in ordered if played.course.is_reached and not self._fails(result)]
 
     def _confirm(self, suspects: list[tuple[_Played, Result]]) -> None:
