@@ -172,6 +172,8 @@ def test_wrong_options_are_refused_without_their_secrets(
 
 
 def test_a_queue_gets_new_records_while_the_store_holds_up_old_ones(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+    # A table that lags would read the old records into the cache.
+    cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
     send(cluster, range(40))
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
     proxy.fail(Fault.HANGS)

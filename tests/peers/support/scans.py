@@ -49,7 +49,9 @@ def transact(bootstrap: str, topic: str) -> None:
     """Write a committed transaction, an aborted one, an open one, and plain records in between."""
     plain = Producer(at(bootstrap))
     for turn, end in enumerate(("commit", "abort", "open")):
-        producer = Producer({**at(bootstrap), "transactional.id": f"{topic}-{end}"})
+        # The broker must not abort the open one while the tests run.
+        ids = {"transactional.id": f"{topic}-{end}", "transaction.timeout.ms": 900_000}
+        producer = Producer({**at(bootstrap), **ids})
         producer.init_transactions(30)
         producer.begin_transaction()
         for n in range(3):
