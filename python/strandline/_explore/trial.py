@@ -324,7 +324,8 @@ class Trial:
         """Let the program run on until it has done all that it can, because a kill at once would be a race."""
         quiet = self._rules.quiet
         began = time.time()
-        earliest = began + (self._rules.commit_interval if may_commit else 0.0)
+        # A start that is slower than those without faults shows a busy machine, which delays the timers too.
+        earliest = began + (max(self._rules.commit_interval, self._startup()) if may_commit else 0.0)
         until = earliest + min(10 * quiet, self._rules.timeout)
         # If the machine pauses, the client's timers pause too. Counting ticks leaves that time out.
         ticks = 0
