@@ -340,7 +340,12 @@ impl Simulation {
     }
 
     fn fetch(&mut self, member: usize) {
-        let wanted = AcquireLimit { records: 1 + self.one_of(30) as i64, is_strict: self.chance(50), range: 10 };
+        let wanted = AcquireLimit {
+            records: 1 + self.one_of(30) as i64,
+            is_strict: self.chance(50),
+            range: 10,
+            dead_letter_delivery: 0,
+        };
         let (now, read) = (self.clock.now(), 1 + self.one_of(6));
         let Some(leader) = &mut self.leader else { return };
         let Some(offset) = leader.machine.next_offset() else { return };

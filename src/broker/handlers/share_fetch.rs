@@ -94,6 +94,7 @@ pub(super) async fn handle(
             records: request.max_records.into(),
             is_strict: request.share_acquire_mode == 1,
             range: i64::from(request.batch_size).max(1),
+            dead_letter_delivery: request.dead_letter_delivery,
         },
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
         max_bytes: usize::try_from(request.max_bytes.min(shares.partitions.fetch_max_bytes())).unwrap_or(0),

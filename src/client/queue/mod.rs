@@ -214,6 +214,12 @@ impl Queue {
         Some(job)
     }
 
+    /// Notes that the caller writes each job with its last delivery to a dead-letter topic, without processing it. Strandline's
+    /// brokers then repeat that delivery until the caller has decided about the job.
+    pub fn keep_last_deliveries(&self) {
+        self.inner.state.lock().has_dead_letters = true;
+    }
+
     /// Returns a job that has arrived with its last delivery, also after [`Queue::stop`].
     pub fn take_last(&self) -> Option<Job> {
         self.inner.state.lock().take_last()

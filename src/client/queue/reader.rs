@@ -137,7 +137,8 @@ async fn read(weak: &Weak<Inner>, node: NodeId) -> Result<()> {
                 && let Some(want) = state.ask(node, inner.config.max_records, now)
             {
                 state.reads_since.get_or_insert(now);
-                let request = session.fetch(partitions, want, &inner.config);
+                let mut request = session.fetch(partitions, want, &inner.config);
+                request.dead_letter_delivery = state.dead_letter_delivery();
                 fetching = Some(Box::pin(connection.start(&request, fetch_version)?.wait(timeout)));
                 is_overtaken = false;
             }

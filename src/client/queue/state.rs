@@ -49,6 +49,8 @@ pub(super) struct QueueState {
     pub(super) reporting: BTreeSet<NodeId>,
     /// How often the group delivers a record; 0 until that is known.
     pub(super) delivery_limit: i16,
+    /// Whether the caller writes the jobs with their last delivery to a dead-letter topic.
+    pub(super) has_dead_letters: bool,
     /// When the first broker was asked for records.
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
@@ -73,6 +75,11 @@ pub(super) struct Ready {
 impl QueueState {
     fn limit(&self) -> i16 {
         if self.delivery_limit > 0 { self.delivery_limit } else { DEFAULT_LIMIT }
+    }
+
+    /// Returns the delivery with which a job goes to the caller's dead-letter topic; 0 without that topic.
+    pub(super) fn dead_letter_delivery(&self) -> i16 {
+        if self.has_dead_letters { self.limit() } else { 0 }
     }
 
     fn is_suspect(&self, deliveries: i16) -> bool {

@@ -31,6 +31,8 @@ message! {
         is_renew_ack: bool [2+],
         topics: Vec<FetchTopic>,
         forgotten_topics_data: Vec<ForgottenTopic>,
+        /// From this delivery on, the member writes a record to its own dead-letter topic without processing it. 0 is never.
+        dead_letter_delivery: i16 [1+] tag 10000 ignorable,
     }
 
     /// Partitions of one topic.

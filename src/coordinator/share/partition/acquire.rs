@@ -42,6 +42,8 @@ pub struct AcquireLimit {
     pub is_strict: bool,
     /// The number of records after which a new range begins at the next batch.
     pub range: i64,
+    /// The delivery from which the member writes a record to its own dead-letter topic without processing it; 0 if never.
+    pub dead_letter_delivery: i16,
 }
 
 /// Neighbouring records that are locked for a member.
@@ -154,7 +156,7 @@ impl SharePartition {
         now: Timestamp,
     ) {
         let until = now.saturating_add(self.rules.lock_ms);
-        let lock = Lock { member: member.clone(), until };
+        let lock = Lock { member: member.clone(), until, dead_letter_delivery: wanted.dead_letter_delivery };
         let limit = self.rules.delivery_limit;
         let suspicious = ((limit + 1) / 2).max(2);
         let mut begins_range = haul.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);

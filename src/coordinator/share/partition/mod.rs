@@ -19,6 +19,9 @@
 //! Records near that limit are delivered in ever smaller groups and at last alone, so that one of them does not take its
 //! neighbours with it. Only a record that its member hands back gets its delivery back.
 //!
+//! **The last delivery to a member with a dead-letter topic of its own ends only with that member's decision.** The member
+//! does not process the record then. If the response is lost or the member crashes, the last delivery is repeated.
+//!
 //! The start offset is the first offset that is not done. It moves on when the records before it are done.
 //!
 //! | file | content |
@@ -84,6 +87,8 @@ enum InFlightState {
 struct Lock {
     member: MemberId,
     until: Timestamp,
+    /// See [`acquire::AcquireLimit::dead_letter_delivery`].
+    dead_letter_delivery: i16,
 }
 
 /// What the leader does next.
@@ -271,7 +276,17 @@ impl SharePartition {
         let over = |run: &Run<&Record>| matches!(&run.value.state, InFlightState::Acquired(lock) if is_over(lock));
         let runs: Vec<(Offset, Offset)> =
             self.records.from(self.start).filter(over).map(|run| (run.first, run.last)).collect();
+        let limit = self.rules.delivery_limit;
         for (first, last) in runs {
+            self.records.change(first, last, |run| {
+                if let InFlightState::Acquired(lock) = &run.value.state
+                    && run.value.count >= limit
+                    && (1..=run.value.count).contains(&lock.dead_letter_delivery)
+                {
+                    // The member has not reported the dead letter, and may never have got the record.
+                    run.value.count = limit - 1;
+                }
+            });
             self.make_available(first, last);
         }
     }

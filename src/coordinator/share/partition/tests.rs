@@ -10,7 +10,7 @@ use super::*;
 use crate::share::states::{Progress, States};
 
 const LOCK_MS: i64 = 30_000;
-const ANY: AcquireLimit = AcquireLimit { records: 500, is_strict: false, range: 500 };
+const ANY: AcquireLimit = AcquireLimit { records: 500, is_strict: false, range: 500, dead_letter_delivery: 0 };
 
 fn rules() -> ShareRules {
     ShareRules { lock_ms: LOCK_MS, delivery_limit: 5, max_locks: 2_000, may_renew: true, has_dead_letters: false }
@@ -97,9 +97,12 @@ fn accepted_records_move_the_start_offset() {
 fn whole_batches_are_locked_unless_the_limit_is_strict() {
     let batches = [(0, 9), (10, 19), (20, 29)];
     let mut story = Story::new(rules(), &batches);
-    assert_eq!(story.acquire("a", AcquireLimit { records: 12, is_strict: false, range: 5 }), [(0, 9, 1), (10, 19, 1)]);
+    assert_eq!(
+        story.acquire("a", AcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
+        [(0, 9, 1), (10, 19, 1)]
+    );
     let mut story = Story::new(rules(), &batches);
-    let strict = AcquireLimit { records: 12, is_strict: true, range: 500 };
+    let strict = AcquireLimit { records: 12, is_strict: true, range: 500, dead_letter_delivery: 0 };
     assert_eq!(story.acquire("a", strict), [(0, 11, 1)]);
     assert_eq!(story.acquire("b", strict), [(12, 23, 1)]);
     assert_eq!(story.acquire("c", strict), [(24, 29, 1)]);
@@ -155,7 +158,10 @@ fn the_lock_of_a_record_that_comes_alone_expires() {
     assert_eq!(story.acquire("a", ANY), [(0, 1, 1)]);
     story.acknowledge(0, "a", &[one(0, 1, Decision::Release)]);
     for count in 2..=3 {
-        assert_eq!(story.acquire("a", AcquireLimit { records: 1, is_strict: true, range: 500 }), [(0, 0, count)]);
+        assert_eq!(
+            story.acquire("a", AcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
+            [(0, 0, count)]
+        );
         story.acknowledge(0, "a", &[one(0, 0, Decision::Release)]);
     }
     assert_eq!(story.acquire("a", ANY), [(0, 0, 4)]);
@@ -163,6 +169,21 @@ fn the_lock_of_a_record_that_comes_alone_expires() {
     let step = story.partition.on_time(story.now);
     story.follow(step);
     assert_eq!(story.acquire("b", ANY), [(0, 0, 5)]);
+}
+
+#[test]
+fn a_last_delivery_is_repeated_for_a_member_with_dead_letters() {
+    // A member that assumes a higher limit processes the record, which may be the reason of its crashes.
+    for (dead_letter_delivery, expected) in [(5, vec![1, 2, 3, 4, 5, 5, 5]), (6, vec![1, 2, 3, 4, 5])] {
+        let mut story = Story::new(rules(), &[(0, 0)]);
+        let mut counts = Vec::new();
+        for _ in 0..7 {
+            counts.extend(story.acquire("a", AcquireLimit { dead_letter_delivery, ..ANY }).iter().map(|range| range.2));
+            let step = story.partition.release("a");
+            story.follow(step);
+        }
+        assert_eq!(counts, expected);
+    }
 }
 
 #[test]
@@ -330,7 +351,7 @@ proptest! {
         for event in events {
             match event {
                 Event::Acquire { member, records, is_strict } => {
-                    let wanted = AcquireLimit { records, is_strict, range: 10 };
+                    let wanted = AcquireLimit { records, is_strict, range: 10, dead_letter_delivery: 0 };
                     let ranges = story.acquire(MEMBERS[member], wanted);
                     let got: Vec<(Offset, i16)> =
                         ranges.iter().flat_map(|(first, last, count)| (*first..=*last).map(|at| (at, *count))).collect();
