@@ -150,6 +150,26 @@ impl Consumer {
         &self,
         offsets: Option<HashMap<TopicPartition, CommittedOffset>>,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.commit_with(offsets, false)
+    }
+
+    /// Like [`Consumer::commit`] without offsets, for a caller that has its own positions. A position that was committed with
+    /// metadata keeps it.
+    ///
+    /// # Errors
+    /// Those of [`Consumer::commit`].
+    pub fn commit_positions(
+        &self,
+        positions: HashMap<TopicPartition, CommittedOffset>,
+    ) -> impl Future<Output = Result<()>> + Send + use<> {
+        self.commit_with(Some(positions), true)
+    }
+
+    fn commit_with(
+        &self,
+        offsets: Option<HashMap<TopicPartition, CommittedOffset>>,
+        keeps_notes: bool,
+    ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
         let (network, config) = (self.network.clone(), self.config.clone());
@@ -158,6 +178,7 @@ impl Consumer {
             let (committer, member) = committing?;
             let mut notes = turn.lock().await;
             let offsets = match offsets {
+                Some(positions) if keeps_notes => with_notes(positions.into_iter(), &notes),
                 Some(offsets) => {
                     let noted = offsets.iter().filter(|(_, offset)| !offset.metadata.is_empty());
                     notes.extend(noted.map(|(partition, offset)| (partition.clone(), offset.clone())));

@@ -277,9 +277,12 @@ faces! {
             let inner = self.inner()?.clone();
             let offsets = inner.offsets_to_commit(py, offsets)?;
             let committing = async move {
-                let committing = {
+                let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
                     let reader = inner.acquire_resolved().await?;
-                    reader.commit(Some(offsets.unwrap_or_else(|| inner.handed_out(&reader))))
+                    match offsets {
+                        Some(offsets) => Box::pin(reader.commit(Some(offsets))),
+                        None => Box::pin(reader.commit_positions(inner.handed_out(&reader))),
+                    }
                 };
                 committing.await
             };
