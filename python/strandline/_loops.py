@@ -1,27 +1,30 @@
 """Refuses loops over a queue that pass their jobs to other workers.
 
-A loop accepts each job at its next turn. If the job is only on its way to a thread, a process or a task then, it would
-be accepted before it is done. The iterators of queues call these checks.
+A loop accepts each job at its next turn. If the job is only on its way to a thread, a process or a task then, or has
+failed there, it would be accepted before it is done. The iterators of queues call these checks.
 """
 
 from __future__ import annotations
 
 import gc
-import opcode
+import logging
 import sys
 import threading
+from collections import ChainMap
 from contextlib import suppress
 from functools import partial
 from types import CodeType, CoroutineType, FrameType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from strandline import _callers
+from strandline._strandline import Job
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
+    from types import TracebackType
 
-# `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
-_ASYNC_GENERATOR = 0x200
-_GENERATORS = 0x20 | _ASYNC_GENERATOR
-# `inspect.CO_VARARGS`.
+LOG = logging.getLogger("strandline")
+# `inspect.CO_VARARGS`. That module takes long to import.
 _VARARGS = 0x04
 # The modules whose `map` and its siblings take many items before the first is done.
 _POOLS = frozenset(
@@ -32,31 +35,130 @@ _WORKERS = frozenset({"worker", "mapstar", "starmapstar", "_process_worker"})
 _ADVICE = "use queue.run(work, workers=...), or take jobs with queue.next() and accept each when it is done"
 
 
-def check_caller() -> bool:
-    """Raise a `TypeError` if a pool iterates over the queue, directly or through generators.
+class Loop:
+    """The code that asks a queue's iterator for jobs. The iterator creates it, and calls its methods."""
 
-    Returns whether a loop does so through a generator, which hides the exceptions of the loop's body from the queue.
-    """
-    frame: FrameType | None = sys._getframe().f_back
-    is_wrapped = False
-    while frame is not None:
-        module, code = frame.f_globals.get("__name__"), frame.f_code
-        if module in _POOLS and code.co_name not in _WORKERS:
-            sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
-            raise TypeError(sentence)
-        if not code.co_flags & _GENERATORS:
-            # Before Python 3.12 a traceback keeps the iterator of a comprehension, which has no `break`.
-            if code.co_name in ("<listcomp>", "<setcomp>", "<dictcomp>"):
-                return True
-            return is_wrapped and opcode.opname[code.co_code[frame.f_lasti]] == "FOR_ITER"
-        if code.co_flags & _ASYNC_GENERATOR:
-            return True
-        frame, is_wrapped = frame.f_back, True
-    return False
+    def __init__(self) -> None:
+        """Raise a `TypeError` if a pool iterates over the queue, directly or through generators."""
+        caller = sys._getframe().f_back
+        for frame in _callers.chain(caller):
+            if (module := frame.f_globals.get("__name__")) in _POOLS and frame.f_code.co_name not in _WORKERS:
+                sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
+                raise TypeError(sentence)
+        self._callers = _callers.callers(caller)
+        self._submissions = [(it.code, found) for it in self._callers for found in _callers.submissions(it)]
+        # A job with so many references needs no check. An ordinary one has two: the loop's variable and the iterator.
+        self.harmless = 0 if self._submissions else 2
+        _watch_failures()
+
+    def check(self, job: Job, has_failed: bool) -> bool:
+        """Raise a `TypeError` if the job of the last turn is not done, because the loop has passed it on.
+
+        Returns whether as many references to a later job are harmless too.
+        """
+        if has_failed:
+            _refuse(job, "a thread or a task that has failed")
+        for frame in _callers.chain(sys._getframe().f_back):
+            if any(code is frame.f_code and _passes(found, frame, job) for code, found in self._submissions):
+                _refuse(job, "a pool without looking at the result")
+        holders = _holders(job)
+        if any(_works_on(holder, job) for holder in holders):
+            _refuse(job, "a thread, a process or a task")
+        # A traceback has the frames of failed calls. The work may fail during this check, so this comes last.
+        has_frames = any(type(holder) is FrameType for holder in gc.get_referrers(job))
+        if has_frames and any(_has_lost(it, job, self._reads_exceptions()) for it in _futures()):
+            _refuse(job, "a thread or a task that has failed")
+        # A pool forgets finished work in a moment, and the traceback of a later job may have as many references.
+        return not any(type(holder).__name__ == "_WorkItem" for holder in holders)
+
+    def has_left(self) -> bool:
+        """Return whether the iterator is being dropped because the loop ends without an exception."""
+        return _callers.has_left(self._callers, sys._getframe().f_back)
+
+    def warn(self, job: Job) -> None:
+        """Log that the last job of the loop is not accepted."""
+        LOG.warning(
+            "%s-%s at offset %s is not accepted, because its loop has ended and may not have finished it "
+            "(delivery %s): call job.accept() when a job is done, or iterate over the queue itself",
+            *(job.topic, job.partition, job.offset, job.deliveries),
+        )
+
+    def _reads_exceptions(self) -> bool:
+        return any("exception" in caller.code.co_names for caller in self._callers)
 
 
-def check_job(job: object) -> None:
-    """Raise a `TypeError` if the job of the last turn is an argument of a call that has not ended."""
+def _refuse(job: Job, worker: str) -> NoReturn:
+    sentence = (
+        f"the loop has passed {job!r} to {worker}, and its next turn would accept the job "
+        f"before it is done: {_ADVICE}. If the job is done, call job.accept() in the loop"
+    )
+    raise TypeError(sentence)
+
+
+def _passes(submission: _callers.Submission, frame: FrameType, job: Job) -> bool:
+    """Return whether the statement passes the job to a pool that still runs."""
+    variables = ChainMap(frame.f_locals, frame.f_globals)
+    pool = variables.get(submission.pool[0])
+    for name in submission.pool[1:]:
+        pool = getattr(pool, name, None)
+    is_pool = any(kind.__module__ in _POOLS for kind in type(pool).__mro__)
+    is_running = is_pool and not getattr(pool, "_shutdown", False) and not getattr(pool, "_shutdown_thread", False)
+    return is_running and any(variables.get(name) is job for name in submission.arguments)
+
+
+def _futures() -> list[Any]:
+    """Return the futures and the tasks of the process."""
+    kinds = tuple(sys.modules[name].Future for name in ("concurrent.futures", "asyncio") if name in sys.modules)
+    return [it for it in gc.get_objects() if issubclass(type(it), kinds)] if kinds else []
+
+
+def _has_lost(future: Any, job: Job, reads_exceptions: bool) -> bool:
+    """Return whether a future has an exception of work on the job, and the program has not looked at it."""
+    if (error := getattr(future, "_exception", None)) is None:
+        return False
+    trace = error.__traceback__
+    if hasattr(future, "_log_traceback"):
+        is_seen = not future._log_traceback
+    else:
+        # `result` raises the exception, which adds the caller's frame. `exception` leaves no sign.
+        module = trace and trace.tb_frame.f_globals.get("__name__")
+        is_seen = reads_exceptions or module != "concurrent.futures.thread"
+    return not is_seen and any(failed is job for failed in _failed_jobs(trace))
+
+
+def _failed_jobs(trace: TracebackType | None) -> Iterator[Job]:
+    """Yield the jobs of the calls that an exception has ended, unless they are heartbeats."""
+    frames = []
+    while trace is not None:
+        frames.append(trace.tb_frame)
+        trace = trace.tb_next
+    if not any("renew" in frame.f_code.co_names for frame in frames):
+        yield from (value for frame in frames for value in list(frame.f_locals.values()) if type(value) is Job)
+
+
+def _watch_failures() -> None:
+    """Note the failures of threads and tasks that the program does not keep. Python only reports them, and goes on."""
+    logging.getLogger("asyncio").addFilter(_note_task)
+    if getattr(threading.excepthook, "func", None) is not _note_thread:
+        threading.excepthook = partial(_note_thread, threading.excepthook)
+
+
+def _note_thread(report: Callable[[threading.ExceptHookArgs], object], failure: threading.ExceptHookArgs) -> None:
+    if not issubclass(failure.exc_type, SystemExit):
+        for job in _failed_jobs(failure.exc_traceback):
+            job._note_failure()
+    report(failure)
+
+
+def _note_task(record: logging.LogRecord) -> bool:
+    if record.exc_info and "exception was never retrieved" in str(record.msg):
+        for job in _failed_jobs(record.exc_info[2]):
+            job._note_failure()
+    return True
+
+
+def _holders(job: Job) -> list[Any]:
+    """Return the threads, and the objects that refer to the job or to arguments with it."""
     # A thread may have its arguments in a list.
     holders = [*gc.get_referrers(job), *threading.enumerate()]
     # The arguments of a call are a tuple or a dict, and an object may have its attributes in a dict.
@@ -67,13 +169,7 @@ def check_job(job: object) -> None:
         containers = [it for it in found if type(it) is partial or (type(it) is dict and "__name__" not in it)]
     # Before Python 3.11 the frame of a coroutine is an object of its own.
     frames = [holder for holder in holders if type(holder) is FrameType and sys.version_info < (3, 11)]
-    holders += gc.get_referrers(*frames) if frames else []
-    if any(_works_on(holder, job) for holder in holders):
-        sentence = (
-            f"the loop has passed {job!r} to a thread, a process or a task, and its next turn would accept the job "
-            f"before it is done: {_ADVICE}. If the job is done, call job.accept() in the loop"
-        )
-        raise TypeError(sentence)
+    return holders + (gc.get_referrers(*frames) if frames else [])
 
 
 def _works_on(holder: Any, job: object) -> bool:

@@ -2640,6 +2640,7 @@ class Job(Message):
     def _is_last(self) -> bool: ...
     @property
     def _awaits_letter(self) -> bool: ...
+    def _note_failure(self) -> None: ...
     def _dead_lettered(self) -> bool: ...
     def renew(self) -> None:
         """Renew the lock now. It is also renewed by itself, long before it ends."""
@@ -4654,6 +4655,8 @@ class NativeQueue:
         """Wait until the brokers have answered all decisions so far."""
     def flush_later(self) -> _Later[None]:
         """Like `flush`, for asyncio."""
+    def release_unfinished(self) -> None:
+        """Release the last jobs of loops that were left for an unknown reason."""
     def hand_back(self) -> None:
         """Hand all undecided jobs back, so that their deliveries do not count, and return no more."""
     def jobs(self) -> NativeJobs:

@@ -90,7 +90,10 @@ class _Base:
 
     def _hand_back(self) -> None:
         """Hand the undecided jobs back before `close`, unless an error is the reason: it may belong to one of them."""
-        if not isinstance(sys.exc_info()[1], Exception):
+        error = sys.exc_info()[1]
+        if error is None:
+            self._native.release_unfinished()
+        if not isinstance(error, Exception):
             self._native.hand_back()
 
     def __repr__(self) -> str:

@@ -3,12 +3,14 @@
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
 //! (`python/strandline/queue.py`).
 
+mod loops;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pyo3::exceptions::{PyException, PyGeneratorExit, PyStopAsyncIteration, PySystemExit, PyValueError};
+use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::sync::watch;
@@ -17,6 +19,8 @@ use strandline::client;
 use strandline::client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
 use strandline::config::Scope;
 
+use self::loops::Current;
+pub(crate) use self::loops::{NativeAsyncJobs, NativeJobs};
 use crate::clients::message::{Message, MessageBatch};
 use crate::clients::producer::{AsyncProducer, Producer};
 use crate::runtime;
@@ -28,6 +32,8 @@ use crate::source::Source;
 
 /// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
+/// How long an interrupt may take from a loop to the `close` of its queue.
+const UNWINDING: Duration = Duration::from_secs(1);
 
 /// The options of a new queue.
 pub(crate) struct QueueSpec<'a, 'py> {
@@ -55,7 +61,7 @@ pub(crate) fn make<'py>(
     let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
     let queue = Queue::new(source.connector()?, &values, config).map_err(errors::client)?;
-    let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false) });
+    let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
     let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone(), run: OnceLock::new() };
@@ -71,9 +77,18 @@ struct Opened {
     queue: Queue,
     /// Whether `run` may have jobs in work.
     is_running: watch::Sender<bool>,
+    /// The last jobs of loops that were left for an unknown reason. If it was Ctrl-C, `close` hands them back soon.
+    unfinished: Mutex<Vec<JobId>>,
 }
 
 impl Opened {
+    /// Releases the last jobs of loops that were left for an unknown reason: the program goes on, so it was no interrupt.
+    fn release_unfinished(&self) {
+        for id in std::mem::take(&mut *self.unfinished.lock()) {
+            self.queue.decide(id, Decision::Release);
+        }
+    }
+
     async fn close_now(self: Arc<Self>, within: Duration) {
         // Without an answer in time, the brokers release the jobs when the connections end.
         let _ = tokio::time::timeout(within, self.queue.close()).await;
@@ -120,6 +135,7 @@ impl NativeQueue {
 
     /// Returns the next job if it has arrived.
     fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
+        slf.get().release_unfinished()?;
         slf.get().queue()?.take().map(|job| NativeQueue::job(slf, &job)).transpose()
     }
 
@@ -133,6 +149,7 @@ impl NativeQueue {
             is_last: job.is_last,
             decided: Mutex::new(None),
             awaits_letter: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
         };
         let made = PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(Arc::new(held)));
         Py::new(slf.py(), made)
@@ -239,7 +256,9 @@ impl NativeQueue {
 
     /// Note that `run` begins. The queue is closed when it ends.
     fn begin_run(&self, has_dead_letters: bool) -> PyResult<()> {
-        self.run.get_or_init(|| Run { has_dead_letters });
+        if self.run.get_or_init(|| Run { has_dead_letters }).has_dead_letters {
+            self.queue()?.keep_last_deliveries();
+        }
         self.opened.get()?.is_running.send_replace(true);
         Ok(())
     }
@@ -260,6 +279,12 @@ impl NativeQueue {
         Ok(Call::raw(async move { queue.flush().await }, nothing).later("AsyncQueue.flush", slf))
     }
 
+    /// Release the last jobs of loops that were left for an unknown reason.
+    fn release_unfinished(&self) -> PyResult<()> {
+        self.opened.get()?.release_unfinished();
+        Ok(())
+    }
+
     /// Hand all undecided jobs back, so that their deliveries do not count, and return no more.
     fn hand_back(&self) -> PyResult<()> {
         self.queue()?.hand_back();
@@ -269,12 +294,12 @@ impl NativeQueue {
 
     /// Return an iterator that accepts each job at the next turn.
     fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
-        NativeJobs { queue: slf.clone().unbind(), place: LoopEntry::default() }
+        NativeJobs::new(slf)
     }
 
     /// Like `jobs`, for asyncio.
     fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncJobs {
-        NativeAsyncJobs { queue: slf.clone().unbind(), place: LoopEntry::default() }
+        NativeAsyncJobs::new(slf)
     }
 
     /// Create a producer for dead letters.
@@ -318,6 +343,8 @@ struct Held {
     decided: Mutex<Option<Decision>>,
     /// Whether it was rejected, and the broker learns that only after its dead letter is written.
     awaits_letter: AtomicBool,
+    /// Whether a thread or a task that had it has ended with an exception that nobody has caught.
+    has_failed: AtomicBool,
 }
 
 impl Held {
@@ -344,6 +371,21 @@ impl Held {
                 Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
             }
         }
+    }
+
+    /// Releases the job when the queue is used again or after a moment, unless an interrupt closes the queue before.
+    fn release_soon(&self) -> PyResult<()> {
+        let opened = self.queue.get().opened.get()?;
+        self.decided.lock().get_or_insert(Decision::Release);
+        opened.unfinished.lock().push(self.id);
+        let opened = Arc::downgrade(opened);
+        runtime::handle()?.spawn(async move {
+            tokio::time::sleep(UNWINDING).await;
+            if let Some(opened) = opened.upgrade() {
+                opened.release_unfinished();
+            }
+        });
+        Ok(())
     }
 
     fn is_decided(&self) -> bool {
@@ -444,6 +486,11 @@ impl Job {
         self.0.awaits_letter.load(Ordering::Acquire)
     }
 
+    /// Note that a thread or a task has failed with it, so that no loop accepts it.
+    fn _note_failure(&self) {
+        self.0.has_failed.store(true, Ordering::Release);
+    }
+
     /// Report that the job is in the dead-letter topic.
     fn _dead_lettered(&self) -> PyResult<bool> {
         match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
@@ -455,173 +502,5 @@ impl Job {
     fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
         let message = slf.as_super().get().__repr__();
         Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
-    }
-}
-
-/// The state of a loop over a queue.
-#[derive(Clone, Default)]
-struct Current(Arc<Mutex<Turn>>);
-
-#[derive(Default)]
-struct Turn {
-    job: Option<Py<Job>>,
-    has_begun: bool,
-    /// Whether the loop gets its jobs through a generator, so that `break` and an exception look the same.
-    is_wrapped: bool,
-    /// Whether a job that the body has kept was checked. That takes long, so it happens once.
-    is_checked: bool,
-}
-
-/// The references to a job in an ordinary loop: the loop's variable, and [`Turn::job`].
-const REFERENCES: isize = 2;
-
-impl Current {
-    fn set(&self, py: Python<'_>, job: &Py<Job>) {
-        let before = self.0.lock().job.replace(job.clone_ref(py));
-        drop(before);
-    }
-
-    /// Begins a turn: accepts the last job, unless the body has decided about it.
-    ///
-    /// # Errors
-    /// The loop passes its jobs to other workers, so they would be accepted before they are done: see `_handlers.py`.
-    fn turn(&self, py: Python<'_>) -> PyResult<()> {
-        let mut turn = self.0.lock();
-        let (job, has_begun) = (turn.job.take(), std::mem::replace(&mut turn.has_begun, true));
-        let job = job.filter(|job| !job.get().0.is_decided());
-        let is_kept = job.as_ref().is_some_and(|job| references(job.bind(py)) > REFERENCES);
-        let checks = is_kept && !std::mem::replace(&mut turn.is_checked, true);
-        drop(turn);
-        if !has_begun {
-            let is_wrapped = py.import("strandline._loops")?.call_method0("check_caller")?.is_truthy()?;
-            self.0.lock().is_wrapped = is_wrapped;
-        }
-        let Some(job) = job else { return Ok(()) };
-        let checked = match checks {
-            true => py.import("strandline._loops").and_then(|loops| loops.call_method1("check_job", (&job,))).map(drop),
-            false => Ok(()),
-        };
-        // In a forked child the queue does not exist.
-        let _ = job.get().0.decide(match &checked {
-            // The body has ended if an interrupt comes during the check.
-            Err(error) if error.is_instance_of::<PyException>(py) => Decision::HandBack,
-            _ => Decision::Accept,
-        });
-        checked
-    }
-
-    /// Ends the last turn. Python drops the iterator of a loop while an exception of the body leaves the loop, and after
-    /// `break` or `return` without one.
-    fn end(&self) {
-        let job = self.0.lock().job.take();
-        if let Some(job) = job.filter(|job| !job.get().0.is_decided()) {
-            // The traceback may keep the job for long.
-            let is_wrapped = self.0.lock().is_wrapped;
-            let _ = job.get().0.decide(match Python::try_attach(after_loop).unwrap_or(Decision::Release) {
-                Decision::Accept if is_wrapped => Decision::HandBack,
-                decision => decision,
-            });
-        }
-    }
-}
-
-/// Ends the last turn when no iterator can continue the loop.
-#[derive(Default)]
-struct Loop(Current);
-
-impl Drop for Loop {
-    fn drop(&mut self) {
-        self.0.end();
-    }
-}
-
-/// An iterator's part in a loop. A `for` over an iterator that the program keeps gets another one for the same loop, because
-/// only the drop of an iterator shows that the body has raised.
-#[derive(Default)]
-struct LoopEntry {
-    of: Arc<Loop>,
-    is_shared: bool,
-}
-
-impl LoopEntry {
-    fn current(&self) -> &Current {
-        &self.of.0
-    }
-
-    fn share(&self) -> LoopEntry {
-        LoopEntry { of: self.of.clone(), is_shared: true }
-    }
-}
-
-impl Drop for LoopEntry {
-    fn drop(&mut self) {
-        if self.is_shared && Python::try_attach(has_raised).unwrap_or(false) {
-            self.current().end();
-        }
-    }
-}
-
-/// Returns whether an exception leaves a loop. The end of a generator is none: its caller may still work on the job.
-fn has_raised(py: Python<'_>) -> bool {
-    let Some(error) = PyErr::take(py) else { return false };
-    let has_raised = !error.is_instance_of::<PyGeneratorExit>(py);
-    error.restore(py);
-    has_raised
-}
-
-/// Returns the number of references to a job.
-fn references(job: &Bound<'_, Job>) -> isize {
-    #[allow(deprecated)]
-    job.as_any().get_refcnt()
-}
-
-/// Returns what becomes of the last job of a loop that has ended. Ctrl-C, a cancellation and an exit with success are orderly
-/// stops, and not failures of the job.
-fn after_loop(py: Python<'_>) -> Decision {
-    let Some(error) = PyErr::take(py) else { return Decision::Accept };
-    let is_failure = match error.is_instance_of::<PySystemExit>(py) {
-        true => error.value(py).getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
-        false => error.is_instance_of::<PyException>(py),
-    };
-    error.restore(py);
-    if is_failure { Decision::Release } else { Decision::HandBack }
-}
-
-/// The iterator of `Queue`.
-#[pyclass(frozen, module = "strandline._strandline")]
-pub(crate) struct NativeJobs {
-    queue: Py<NativeQueue>,
-    place: LoopEntry,
-}
-
-#[pymethods]
-impl NativeJobs {
-    fn __iter__(&self, py: Python<'_>) -> Self {
-        NativeJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
-    }
-
-    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<Job>>> {
-        self.place.current().turn(py)?;
-        let job = NativeQueue::awaited(self.queue.bind(py), None)?;
-        job.iter().for_each(|job| self.place.current().set(py, job));
-        Ok(job)
-    }
-}
-
-/// The iterator of `AsyncQueue`.
-#[pyclass(frozen, module = "strandline._strandline")]
-pub(crate) struct NativeAsyncJobs {
-    queue: Py<NativeQueue>,
-    place: LoopEntry,
-}
-
-#[pymethods]
-impl NativeAsyncJobs {
-    fn __aiter__(&self, py: Python<'_>) -> Self {
-        NativeAsyncJobs { queue: self.queue.clone_ref(py), place: self.place.share() }
-    }
-
-    fn __anext__(&self, py: Python<'_>) -> PyResult<Coroutine> {
-        NativeQueue::later(self.queue.bind(py), "AsyncQueue.__anext__", None, Some(self.place.current().clone()))
     }
 }

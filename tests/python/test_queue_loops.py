@@ -1,0 +1,195 @@
+"""Loops accept no job that they have not finished, and a job is not lost with the responses of its fetches."""
+
+import asyncio
+import contextlib
+import gc
+import threading
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import islice
+from typing import Any
+
+import pytest
+
+import strandline as sl
+
+WAIT = 60
+
+
+def queue_of(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
+    with cluster.producer() as producer:
+        for number in range(count):
+            producer.send(topic.name, str(number))
+    return getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
+
+
+def lag(cluster: sl.Cluster, topic: sl.Topic) -> int:
+    return cluster.group(topic.name).jobs()[topic.name, 0].lag
+
+
+def bar(items: Iterable[Any]) -> Iterator[Any]:
+    """A generator like that of tqdm."""
+    for item in items:  # noqa: UP028
+        yield item
+
+
+def work(job: sl.Job) -> int:
+    if job.offset == 1:
+        raise LookupError
+    return 1
+
+
+def loop(code: str, queue: Any, **names: object) -> None:
+    """Run the code as the body of a function, which catches the exception of its work."""
+    body = "".join(f"        {line}\n" for line in code.splitlines())
+    scope = {**globals(), "contextlib": contextlib, "islice": islice, "wait": wait, **names}
+    exec(f"def main(queue):\n    with contextlib.suppress(LookupError):\n{body}", scope)
+    scope["main"](queue)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "sum(work(job) for job in queue)",
+        "sum(work(job) for job in bar(queue))",
+        "sum(map(work, bar(queue)))",
+        "sum(map(work, (job for job in queue)))",
+        "results = map(work, queue)\nsum(results)",
+        "jobs = enumerate(queue)\nfor _, job in jobs: work(job)",
+        "jobs = iter(queue)\nwhile True: work(next(jobs))",
+        "for job in bar(queue): work(job)",
+        "for _ in map(work, bar(queue)): pass",
+        "with pytest.raises(LookupError):\n    for _ in (work(job) for job in queue): pass",
+    ],
+)
+def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
+    with queue_of(cluster, topic, 2) as queue:
+        loop(code, queue)
+        gc.collect()
+        job = queue.next(10)
+        assert (job.offset, job.deliveries) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "for job in queue: break",
+        "for job in queue: return job",
+        "for job in queue:\n    try: 1 / 0\n    except ZeroDivisionError: break",
+        "for job in queue:\n    with contextlib.nullcontext(): break",
+        "for _, job in enumerate(queue): break",
+        "jobs = iter(queue)\nfor job in jobs: break",
+        "for job in bar(bar(queue)): break",
+        "for job in (job for job in queue): break",
+        "for _ in zip(range(1), queue): pass",
+        "jobs = islice(queue, 1)\nfor job in jobs: pass",
+        "[work(job) for job in islice(queue, 1)]",
+        "[work(job) for _, job in zip(range(1), queue)]",
+        "sum(work(job) for job in islice(queue, 1))",
+        "any(work(job) for job in queue)",
+        "next((job for job in queue), None)",
+        "next(iter(queue))",
+        "list(islice(queue, 1))",
+    ],
+)
+def test_a_loop_that_ends_in_order_accepts_its_last_job(
+    cluster: sl.Cluster, topic: sl.Topic, code: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with queue_of(cluster, topic, 1) as queue:
+        loop(code, queue)
+    assert (queue.counts.accepted, "is not accepted" in caplog.text) == (1, False)
+
+
+def test_a_job_that_may_be_done_is_repeated_with_a_warning(
+    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
+) -> None:
+    with queue_of(cluster, topic, 1) as queue:
+        loop("jobs = enumerate(queue)\nfor _ in jobs: break", queue)
+    assert (queue.counts.released, "offset 0 is not accepted" in caplog.text) == (1, True)
+
+
+def test_an_interrupt_through_a_generator_uses_up_no_delivery(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with pytest.raises(KeyboardInterrupt), queue_of(cluster, topic, 1) as queue:
+        loop("for job in bar(queue): raise KeyboardInterrupt", queue)
+    with queue_of(cluster, topic, 0) as queue:
+        assert queue.next().deliveries == 1
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+@pytest.mark.parametrize(
+    "body",
+    [
+        "pool.submit(work, job); wait([pool.submit(int)])",
+        "kept.append(pool.submit(work, job)); wait(kept)",
+        "future = pool.submit(lambda: work(job)); wait([future])",
+        "thread = threading.Thread(target=work, args=(job,)); thread.start(); thread.join()",
+    ],
+)
+def test_a_loop_whose_work_has_failed_elsewhere_is_refused(cluster: sl.Cluster, topic: sl.Topic, body: str) -> None:
+    with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
+        code = f"for job in queue:\n    assert job.offset < 2\n    {body}"
+        with pytest.raises(TypeError, match="before it is done"):
+            loop(code, queue, pool=pool, kept=[])
+    assert lag(cluster, topic) >= 2
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "with contextlib.suppress(LookupError): (future := pool.submit(work, job)).result()",
+        "future = pool.submit(work, job); future.exception()",
+        "pool.submit(work, job); job.accept()",
+        "pool.submit(str, job.offset)",
+        "with ThreadPoolExecutor() as own: own.submit(str, job)",
+    ],
+)
+def test_a_loop_may_handle_the_failures_of_its_pool(cluster: sl.Cluster, topic: sl.Topic, body: str) -> None:
+    with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
+        loop(f"for job in islice(queue, 3):\n    {body}", queue, pool=pool)
+    assert queue.counts.accepted == 3
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+def test_a_loop_whose_task_has_failed_is_refused(cluster: sl.Cluster, topic: sl.Topic, keeps: bool) -> None:
+    async def later(job: sl.Job) -> None:
+        work(job)
+
+    async def main() -> None:
+        tasks = []
+        async with queue_of(cluster, topic, 3, "async_") as queue:
+            async for job in queue:
+                assert job.offset < 2
+                tasks.append(asyncio.create_task(later(job)))
+                if not keeps:
+                    tasks.clear()
+                await asyncio.sleep(0)
+
+    with pytest.raises(TypeError, match="that has failed"):
+        asyncio.run(main())
+    # Otherwise asyncio reports the task during another test.
+    gc.collect()
+    assert lag(cluster, topic) == 2
+
+
+def test_a_job_whose_fetches_are_lost_reaches_the_dead_letters(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    letters = cluster.create_topic(f"{topic.name}.dead")
+    cluster.admin().alter_configs(group=topic.name, set={"share.delivery.count.limit": "2"})
+    with queue_of(cluster, topic, 1) as queue:
+        queue.next()
+    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=10, client_id=topic.name, retry_backoff_ms=1)
+    cluster.brokers[0].lose_responses("ShareFetch", times=6, client_id=topic.name)
+    assert queue.run(work, dead_letter=letters.name, progress=lambda *_: queue.stop()) == (0, 1)
+    assert letters.record_count == 1
+
+
+def test_a_commit_after_process_keeps_the_done_messages(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    queue_of(cluster, topic, 3).close()
+    options: dict[str, Any] = {"group_id": topic.name, "auto_offset_reset": "earliest", "stop_at_end": True}
+    has_begun, again = threading.Barrier(3, timeout=WAIT), []
+    with cluster.consumer(topic.name, **options) as consumer:
+        with pytest.raises(LookupError):
+            consumer.process(lambda message: (has_begun.wait(), work(message)), workers=3, retries=0)
+        consumer.commit()
+    with cluster.consumer(topic.name, **options) as consumer:
+        consumer.process(lambda message: again.append(message.offset))
+    assert again == [1]
