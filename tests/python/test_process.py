@@ -388,3 +388,45 @@ def test_the_gil_is_free_while_something_waits(cluster: sl.Cluster, topic: sl.To
         topic.name,
     )
     assert (done.returncode, done.stdout) == (0, "True\n"), done.stderr
+
+
+def test_the_garbage_collector_may_use_an_object_in_the_middle_of_its_call() -> None:
+    """A call that held a lock then would also block all threads, if the collector passed the GIL to one of them."""
+    done = run("""
+        import asyncio, contextlib, gc, strandline as sl
+
+        def interleaved(call):
+            def collecting(phase, _):
+                if phase == "start" and len(calls) < 1000:
+                    calls.append(call())
+
+            calls, thresholds = [], gc.get_threshold()
+            gc.callbacks.append(collecting)
+            gc.set_threshold(1)
+            kept = [(call(), [[] for _ in range(shift)]) for shift in (0, 1, 2) * 10]
+            gc.set_threshold(*thresholds)
+            gc.callbacks.remove(collecting)
+            assert calls
+            return len(calls) + len(kept)
+
+        def decide_again():
+            with contextlib.suppress(sl.errors.InvalidRequestError):
+                job.release()
+
+        async def send():
+            async with cluster.async_producer() as producer:
+                # These records wait in line, because the producer does not know their topic yet.
+                held = cluster.brokers[0].hold_requests("Metadata")
+                sent = interleaved(lambda: producer.send("t", b"v"))
+                held.end()
+                return sent
+
+        with sl.Cluster() as cluster:
+            topic = cluster.create_topic("t")
+            assert asyncio.run(send()) == topic.scan().count()
+            with cluster.queue("t", group_id="workers") as queue:
+                job = queue.next(timeout=50)
+                job.accept()
+                interleaved(decide_again)
+    """)
+    assert (done.returncode, done.stderr) == (0, "")

@@ -100,14 +100,15 @@ impl RecordQueue {
     #[cold]
     fn hold(self: &Arc<Self>, record: &Record<'_>, taken: impl FnOnce() -> Taken) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
-        let mut held = Held {
+        let held = Held {
             partition: record.partition,
             timestamp: record.timestamp,
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
             headers: record.headers.iter().map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec))).collect(),
             deadline: network.connector().clock.monotonic() + config.max_block,
-            taken: Box::new(drop),
+            // Not under the lock: it may run the caller's code, such as Python's garbage collector, which may send too.
+            taken: taken(),
         };
         let (size, limit) = (held.size(), config.buffer_memory);
         let mut lines = self.lines.lock();
@@ -115,7 +116,6 @@ impl RecordQueue {
             drop(lines);
             return Err(self.producer.refused(ClientError::BufferFull { limit, after: Duration::ZERO }));
         }
-        held.taken = taken();
         lines.bytes += size;
         if let Some(line) = lines.by_topic.get_mut(record.topic) {
             line.push_back(held);

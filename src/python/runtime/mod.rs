@@ -8,6 +8,9 @@
 //! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`Home`], which returns an error on use and forgets its value instead of dropping it |
 //! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run |
 //! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open, in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does |
+//!
+//! No lock of Rust may be held while Python can run, which includes creating any object or exception: the garbage collector
+//! may pass the GIL to a thread that then waits for that lock with it.
 
 pub(crate) mod awaitable;
 pub(crate) mod call;

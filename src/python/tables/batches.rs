@@ -138,7 +138,11 @@ impl NativeBatches {
         match batches.next(py)? {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
             Ok(None) => {
-                warn_at_end(py, &self.topic, &batches.reader.lock())?;
+                let reader = batches.reader.lock();
+                let (left_out, untyped) = (reader.left_out().clone(), reader.untyped().clone());
+                drop(reader);
+                warn(py, &self.topic, &left_out)?;
+                warn_of_untyped(py, &untyped)?;
                 Ok(None)
             }
             Err(ScanError::Outgrown) => {

@@ -78,10 +78,11 @@ impl Inner {
     fn note(&self, py: Python<'_>, topic: &str, follow: &mut Follow, batch: Option<&RecordBatch>) -> PyResult<()> {
         self.shape.lock().clone_from(follow.shape());
         self.positions.lock().clone_from(follow.positions());
-        let known = &mut *self.warned.lock();
+        let mut known = self.warned.lock();
         let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
+        drop(known);
         batches::warn(py, topic, &new)?;
         batch.map_or(Ok(()), |batch| batches::warn_of_untyped(py, &self.check_untyped(follow, batch)))
     }

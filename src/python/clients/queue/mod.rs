@@ -363,6 +363,7 @@ impl Held {
             }
             Some(before) if before == decision => Ok(true),
             Some(before) => {
+                drop(decided);
                 let done = match before {
                     Decision::Accept | Decision::DeadLetter => "accepted",
                     Decision::Release | Decision::HandBack => "released",
