@@ -40,7 +40,9 @@ API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # How many tests at once, most of which wait for something; each job has an Apache Kafka of its own.
 JOBS ?= 3
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/python -m pytest --durations 20 tests/python tests/peers
-SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' --numprocesses $(JOBS) --dist loadfile
+# Ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
+WATCHDOG := -o faulthandler_timeout=330 -o faulthandler_exit_on_timeout=true
+SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' $(WATCHDOG) --numprocesses $(JOBS) --dist loadfile
 
 .PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels macos peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
 

@@ -13,6 +13,7 @@ from support.topics import create, fill
 from support.waiting import until
 
 
+@pytest.mark.long
 def test_a_broker_of_kafka_is_drained_and_gets_its_share_again(three: KafkaCluster) -> None:
     with sl.connect(three.bootstrap) as client:
         admin = client.admin()

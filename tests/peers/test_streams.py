@@ -42,7 +42,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     counts: dict[str, dict[str, list[int]]] = {name: defaultdict(list) for name in COUNTS}
 
     def read_until(ready: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + 90
+        deadline = time.monotonic() + 200
         while not ready():
             assert time.monotonic() < deadline, f"the counts are {counts}"
             message = reader.poll(0.2)

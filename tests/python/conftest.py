@@ -17,7 +17,8 @@ Isolation: TypeAlias = Literal["thread", "process"]
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[sl.Cluster]:
     """A broker for all tests that do not disturb others."""
-    with sl.Cluster() as cluster:
+    # Retention would delete the records with old timestamps of whichever test runs in its fifth minute.
+    with sl.Cluster(log_retention_check_interval_ms=86_400_000) as cluster:
         yield cluster
 
 

@@ -7,6 +7,7 @@ line of JSON is printed: its index and its output.
 
 import ast
 import contextlib
+import faulthandler
 import io
 import json
 import sys
@@ -39,4 +40,6 @@ def main(path: Path) -> None:
 
 
 if __name__ == "__main__":
+    # If a cell stands still, the test shows where.
+    faulthandler.dump_traceback_later(240, exit=True)
     main(Path(sys.argv[1]))

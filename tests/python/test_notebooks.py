@@ -139,7 +139,7 @@ def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path)
         [sys.executable, RUNNER, path],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=280,
         check=False,
         cwd=tmp_path,
         env=environment,

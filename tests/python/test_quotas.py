@@ -4,6 +4,7 @@ import socket
 import struct
 
 import pyarrow as pa
+import pytest
 
 import strandline as sl
 
@@ -23,6 +24,7 @@ def set_quota(address: str, key: str) -> None:
         assert broker.recv(4096)[16:18] == b"\0\0"
 
 
+@pytest.mark.alone
 def test_a_quota_makes_tables_slower_and_does_not_fail_them() -> None:
     rows = pa.table({"text": [str(number) * 250 for number in range(1000, 4000)]})
     # The timeouts are shorter than the pauses that the quotas cause.
