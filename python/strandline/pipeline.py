@@ -117,8 +117,8 @@ class Pipeline:
     idle : str, timedelta or None, default "30s"
         After how long a partition without new records stops keeping windows open.
     start : position, default "earliest"
-        Where a pipeline without a state begins, as in `Topic.scan`. If that is a time, and the inputs' times are the
-        records' timestamps, it begins with the whole window of that time.
+        Where a pipeline without a state begins, as in `Topic.scan`: records before it are skipped, also if they arrive
+        later. If it is a time, and the inputs' times are the records' timestamps, the whole window of that time counts.
     batch_rows : int, default 250000
         The most offsets that one step reads.
     memory : int, default 2 GiB
@@ -217,7 +217,8 @@ class Pipeline:
         Parameters
         ----------
         frames : dict of str to frame
-            One for each input. Its rows count as one partition, in their order.
+            One for each input. Its rows count as one partition, in their order. The input's `columns` and `schema`
+            apply. It has only those columns of records, such as `timestamp`, that the frame has.
         frame, check
             As in `preview`.
 
@@ -232,7 +233,7 @@ class Pipeline:
 
         return self._shown(preview.of_frames(self._spec, frames), frame, check)
 
-    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any], int], frame: str | None, check: bool) -> Any:
+    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any], Any], frame: str | None, check: bool) -> Any:
         from strandline._pipelines.preview import preview
         from strandline._pipelines.query import to_frame
 
@@ -276,6 +277,8 @@ class Pipeline:
 
     def start(self) -> LivePipeline:
         """Run it in a thread, in place of a pipeline of this name that this process has started.
+
+        It returns once the pipeline has saved its start, so ``start="latest"`` includes each record that is sent later.
 
         Returns
         -------

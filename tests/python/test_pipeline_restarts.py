@@ -15,6 +15,8 @@ from strandline._pipelines.windows import concat
 from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
 
+INFERRED = {"events": sl.rows("in", time="ts")}
+
 
 @pytest.fixture
 def cluster() -> Iterator[sl.Cluster]:
@@ -254,7 +256,7 @@ def test_a_value_without_the_key_column_has_the_key_of_its_record(cluster: sl.Cl
 def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
     frames = {"events": pa.table({"ts": [1, 2], "window_start": ["a", "b"]})}
     query = 'SELECT window_start, list(ts ORDER BY ts) AS ts, max("value.window_start") AS own FROM events GROUP BY 1'
-    found = pipeline(cluster, query).apply(frames, frame="pyarrow")
+    found = pipeline(cluster, query, inputs=INFERRED).apply(frames, frame="pyarrow")
     assert found.select(["ts", "own"]).to_pylist() == [{"ts": [1, 2], "own": "b"}]
     with pytest.raises(sl.PipelineError, match="cast it to VARCHAR"):
         pipeline(cluster, "SELECT '12:00:00+02'::timetz AS t FROM events").apply(frames)
@@ -262,7 +264,8 @@ def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
 
 def test_a_renamed_window_is_sorted_and_a_time_is_rounded_down(cluster: sl.Cluster) -> None:
     frames = {"events": pa.table({"ts": ["1965-12-31T23:59:59.9999999Z", "1966-01-01T00:00:01Z"]})}
-    found = pipeline(cluster, "SELECT window_start AS second FROM events ORDER BY 1 DESC").apply(frames)
+    query = "SELECT window_start AS second FROM events ORDER BY 1 DESC"
+    found = pipeline(cluster, query, inputs=INFERRED).apply(frames)
     assert [moment.year for moment in found["second"]] == [1965, 1966]
 
 
@@ -283,4 +286,5 @@ def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
             "inner": pa.array([{"x": 0.1}], pa.struct({"x": pa.float32()})),
         }
     )
-    assert pipeline(cluster, same, window=None).apply({"events": table}, frame="pyarrow").equals(table)
+    passing = pipeline(cluster, same, inputs=INFERRED, window=None)
+    assert passing.apply({"events": table}, frame="pyarrow").equals(table)

@@ -47,7 +47,7 @@ class LivePipeline:
     __module__ = "strandline"
 
     def __init__(self, runner: Runner) -> None:
-        """Start the thread."""
+        """Start the thread, and wait until the pipeline has saved its start or has failed."""
         self._runner = runner
         self._key = (runner.client.bootstrap_servers, runner.spec.name)
         self._error: BaseException | None = None
@@ -55,19 +55,27 @@ class LivePipeline:
         self._last = (time.monotonic(), 0, 0.0)
         _RUNNING[self._key] = self
         threading.Thread(target=self._run, name=f"strandline-pipeline-{runner.spec.name}", daemon=True).start()
+        try:
+            while not runner.begun.wait(0.1):
+                pass
+        except BaseException:
+            runner.stopping.set()
+            raise
 
     def _run(self) -> None:
         try:
             self._runner.run(until_latest=False)
-        except ClosedError:
-            LOG.info("pipeline %r has stopped with its cluster", self._key[1])
         except BaseException as error:  # status, wait and stop raise it
-            self._error = error
-            LOG.error("pipeline %r has stopped: %s", self._key[1], error)
+            if isinstance(error, ClosedError) and not self._runner.has_query_failed:
+                LOG.info("pipeline %r has stopped with its cluster", self._key[1])
+            else:
+                self._error = error
+                LOG.error("pipeline %r has stopped: %s", self._key[1], error)
         finally:
             if _RUNNING.get(self._key) is self:
                 del _RUNNING[self._key]
             self._ended.set()
+            self._runner.begun.set()
 
     def _halt(self, timeout: float | None = None) -> None:
         self._runner.stopping.set()
@@ -113,12 +121,14 @@ class LivePipeline:
         return f"Pipeline {self._key[1]!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:
+        from strandline._pipelines.store import printable
+
         def row(tag: str, cells: Any) -> str:
             return "<tr>" + "".join(f"<{tag}>{html.escape(f'{cell!s:.80}')}</{tag}>" for cell in cells) + "</tr>"
 
         page = f"<p>{html.escape(repr(self))}</p>"
         if (newest := self._runner.newest) is not None:
-            rows = "".join(row("td", values.values()) for values in newest.to_pylist())
+            rows = "".join(row("td", values.values()) for values in printable(newest))
             page += f"<table>{row('th', newest.column_names)}{rows}</table>"
         return page
 

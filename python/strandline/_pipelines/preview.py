@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.inputs import KeptTable, Reader, by_partition, last_of_each_key, with_time
+from strandline._pipelines.columns import KEY, OF_RECORDS, TOMBSTONE, is_text, parse_times, shaped
+from strandline._pipelines.inputs import KeptTable, Reader, by_partition, column_names, last_of_each_key
 from strandline._pipelines.query import to_table
-from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.starts import first_ranges
+from strandline._pipelines.specs import PipelineError, source_of
+from strandline._pipelines.starts import first_ranges, fixed, time_of
 from strandline._pipelines.windows import (
     ERROR,
     NEVER,
@@ -23,6 +24,7 @@ from strandline._pipelines.windows import (
     STAMP,
     TIME,
     Call,
+    Start,
     Windows,
     concat,
     floor,
@@ -40,47 +42,92 @@ PIECES = 5
 Tables = dict[str, pa.Table]
 
 
-def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables, int]:
-    """Return the rows between two positions, the tables, and the start of the first window."""
+def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables, Start]:
+    """Return the rows between two positions, the tables, and the start."""
     readers = {name: Reader(spec, name, client) for name in [*spec.rows, *spec.tables]}
+    begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
+    until, rows = time_of(readers[next(iter(spec.rows))].topic, end), {}
     for name in spec.rows:
-        readers[name].empty()
-    begin, ranges = first_ranges(spec, readers, start, end)
-    rows = {name: readers[name].read(ranges[name]) for name in spec.rows}
-    return rows, {name: _table(readers[name], it.key) for name, it in spec.tables.items()}, begin
+        table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
+        table = table if until is None else table.filter(pc.less(table[STAMP], until))
+        rows[name] = concat([readers[name].empty(), table])
+    return rows, {name: _table(readers[name]) for name in spec.tables}, begin
 
 
-def _table(reader: Reader, key: str) -> pa.Table:
+def _table(reader: Reader) -> pa.Table:
     """Return a table. The pipeline's own output is empty before its first run, which creates the topic."""
     try:
         return KeptTable(reader).update(reader.bounds())
     except UnknownTopicOrPartitionError:
         if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
             raise
-        keys = [] if key in reader.fields.names else [pa.field(key, pa.large_string())]
-        return pa.schema([*reader.fields, *keys]).empty_table()
+    # Any topic has the columns of records.
+    other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
+    key = reader.options["key"] if reader.options["key"] != "schema" else "binary"
+    records = other.scan("latest", key=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
+    own = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
+    return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
 
 
-def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables, int]:
+def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables, Start]:
     """Return frames as rows of one partition, and as tables."""
     if set(frames) != {*spec.rows, *spec.tables}:
         sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(sentence)
-    given, rows = {name: to_table(frame, name) for name, frame in frames.items()}, {}
-    for name, spec_of_rows in spec.rows.items():
-        table, count = given[name], given[name].num_rows
-        own = {PARTITION: pa.repeat(0, count), OFFSET: pa.arange(0, count), STAMP: pa.repeat(-NEVER, count)}
-        table = table if spec.window is None else with_time(table, spec_of_rows.time, name)
-        for column, values in (own | {ERROR: pa.nulls(count, pa.string())}).items():
-            table = table.append_column(column, values)
-        rows[name] = table
-    return rows, {name: last_of_each_key(given[name], given[name][it.key]) for name, it in spec.tables.items()}, NEVER
+    given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
+    tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
+    return {name: given[name] for name in spec.rows}, tables, Start()
 
 
-def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, begin: int, check: bool) -> Tables:
+def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
+    """Return a frame with the columns that a reader would have for its records."""
+    options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
+    main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
+    named = {main, *(options.get("columns") or {}).values()}
+    fields = pa.schema(options["schema"]) if options.get("schema") is not None and options["value"] == "json" else None
+    wanted = named | {*column_names(fields.names if fields else [])}
+    for column in OF_RECORDS:
+        # The frame's column is a field, if the input names that.
+        if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
+            table = table.append_column(f"value.{column}", table[column])
+            table = table if column in named else table.drop_columns(column)
+    if fields is not None:
+        table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
+    own = {PARTITION: pa.repeat(0, count), OFFSET: pa.arange(0, count), STAMP: pa.repeat(-NEVER, count)}
+    own[ERROR] = pa.nulls(count, pa.string())
+    missing = named - {*table.column_names}
+    own |= {it: own[source] for it, source in (("partition", PARTITION), ("offset", OFFSET)) if it in missing}
+    if name in spec.tables:
+        keys = [it for it in (main, main.removeprefix("value."), "key") if it in table.column_names]
+        if not keys:
+            known = ", ".join(table.column_names)
+            raise PipelineError(f"input {name!r} has no column {main!r} for its key: its columns are {known}")
+        own |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
+    for column, values in own.items():
+        table = table.append_column(column, values)
+    return table
+
+
+def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
+    """Return the columns `kept`, and the fields of a schema with their types."""
+    columns = dict(zip(column_names(fields.names), fields.types, strict=True))
+    typed = table.select([it for it in table.column_names if it in kept and it not in columns])
+    for column, kind in columns.items():
+        cells = table[column] if column in table.column_names else pa.nulls(table.num_rows, kind)
+        if pa.types.is_timestamp(kind) and is_text(cells.type):
+            parsed = parse_times(cells)
+            cells = parsed if parsed.null_count == cells.null_count else cells
+        try:
+            typed = typed.append_column(column, cells.cast(kind))
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+            raise PipelineError(f"column {column!r} of input {name!r} is {kind} in its schema: {error}") from error
+    return typed
+
+
+def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, start: Start, check: bool) -> Tables:
     """Return the results by topic, with the windows that are still open."""
     windows, reasons = Windows(spec, query.wants_windows), Counter[str]()
-    windows.begin = begin
+    windows.start = start
     for name, table in rows.items():
         for partition, part in by_partition(table):
             windows.open(name, partition, 0)

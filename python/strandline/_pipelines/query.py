@@ -14,6 +14,8 @@ import pyarrow as pa
 
 from strandline._frames import exported
 from strandline._optional import needs
+from strandline._pipelines.columns import visible
+from strandline._pipelines.duck import for_sql, of_relation
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.windows import INSTANT, OFFSET, PARTITION, TIME, concat, floor
 
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
 
-_OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
 _NULLABLE = {
     pa.type_for_alias(name.lower()): name for bits in (8, 16, 32, 64) for name in (f"Int{bits}", f"UInt{bits}")
@@ -31,11 +32,6 @@ _NULLABLE = {
 _NULLABLE[pa.bool_()] = "boolean"
 # Marks a column of text that is written as the JSON that it is.
 _JSON = {"ARROW:extension:name": "arrow.json"}
-
-
-def visible(table: pa.Table) -> pa.Table:
-    """Return a table without the columns that only the pipeline uses."""
-    return table.select([name for name in table.column_names if not name.startswith("__")])
 
 
 def _changes_as_object(kind: pa.DataType) -> bool:
@@ -62,14 +58,18 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     return frame.lazy() if kind == "lazy" else frame
 
 
-def to_table(frame: Any, what: str, keys: Sequence[str] = (), is_json: bool = True) -> pa.Table:
+def to_table(frame: Any, what: str, keys: Sequence[str] = (), value_format: str = "json") -> pa.Table:
     """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key."""
     polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
-    if polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
+    duckdb, is_json = sys.modules.get("duckdb"), value_format in ("json", "json-schema")
+    if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
+        frame = of_relation(frame, value_format == "protobuf")
+    elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
         frame = frame.lazy().collect()
     elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
         # The keys of `groupby` are in the index.
-        frame = pandas.DataFrame(frame).reset_index(drop=all(name is None for name in frame.index.names))
+        frame = pandas.DataFrame(frame)
+        frame = frame if all(name is None for name in frame.index.names) else frame.reset_index()
     elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
         sentence = f"{what} is {type(frame).__name__}: it must be a frame of polars, pandas, pyarrow or DuckDB"
         raise TypeError(sentence)
@@ -84,17 +84,6 @@ def to_table(frame: Any, what: str, keys: Sequence[str] = (), is_json: bool = Tr
         raise PipelineError(f"key: {what} has no column {missing[0]!r}: it has {', '.join(table.column_names)}")
     fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
-
-
-def _for_sql(name: str, table: pa.Table) -> pa.Table:
-    """Return an input whose names differ in more than case, which DuckDB ignores. A field hides a record's column."""
-    names = Counter(column.lower() for column in table.column_names)
-    kept = [it for it in table.column_names if names[it.lower()] == 1 or it not in _OF_RECORDS]
-    first = {it.lower(): it for it in reversed(kept)}
-    if same := [it for it in kept if first[it.lower()] != it]:
-        sentence = f"input {name!r} has the columns {first[same[0].lower()]} and {same[0]}, which are one name in SQL"
-        raise PipelineError(f"{sentence}: rename one with columns=")
-    return table.select(kept)
 
 
 def _kinds(function: Callable[..., Any]) -> dict[str, str]:
@@ -123,6 +112,9 @@ class Query:
             needs("duckdb", "a pipeline in SQL")
             mentions = re.search(r"\b(from|join)\s+windows\b|,\s*windows\b", spec.query, re.IGNORECASE)
             self.kinds = dict.fromkeys([*names, "windows"] if mentions else names, "pyarrow")
+            if len({name.lower() for name in names}) < len(names):
+                sentence = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
+                raise ValueError(sentence)
         else:
             self.kinds = _kinds(spec.query)
             if inspect.iscoroutinefunction(spec.query):
@@ -160,25 +152,29 @@ class Query:
         if looped := [rows.topic for rows in self.spec.rows.values() if rows.topic in results]:
             sentence = f"pipeline {self.spec.name!r} returns rows for {looped[0]}, which is its input"
             raise PipelineError(sentence)
+        if self.spec.state_topic in results:
+            sentence = f"pipeline {self.spec.name!r} returns rows for {self.spec.state_topic}, which has its state"
+            raise PipelineError(sentence)
         return {topic: self._result(topic, frame) for topic, frame in results.items() if frame is not None}
 
     def _result(self, topic: str, frame: Any) -> pa.Table:
-        key, is_json = self.spec.key_of(topic), self.spec.value_format in ("json", "json-schema")
+        key = self.spec.key_of(topic)
         keys = [key] if isinstance(key, str) else key or []
-        return self._sorted(to_table(frame, f"the result for {topic}", keys, is_json))
+        return self._sorted(to_table(frame, f"the result for {topic}", keys, self.spec.value_format))
 
     def _input(self, name: str, parts: list[pa.Table]) -> pa.Table:
         table = concat(parts)
         if self.spec.window is None:
             return visible(table)
         # The time column may be finer than milliseconds.
-        exact = [self.spec.rows[name].time] if self.spec.rows[name].time in table.column_names else []
+        exact = [it for it in self.spec.rows[name].time_names if it in table.column_names][:1]
         table = table.sort_by([(column, "ascending") for column in (TIME, *exact, PARTITION, OFFSET)])
         starts = floor(table[TIME], self.spec.window).cast(INSTANT)
         table = visible(table)
-        table = table.rename_columns(
-            [f"value.{it}" if re.fullmatch(r"(value\.)*window_start", it) else it for it in table.column_names]
-        )
+        if "window_start" in table.column_names:
+            table = table.rename_columns(
+                [f"value.{it}" if re.fullmatch(r"(value\.)*window_start", it) else it for it in table.column_names]
+            )
         return table.append_column("window_start", starts)
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
@@ -198,23 +194,17 @@ class Query:
 
     def _select(self, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
-            self._connection.register(name, _for_sql(name, table))
-        result = self._connection.sql(query)
-        for column, kind in zip(result.columns, map(str, result.types), strict=True):
-            if kind.rstrip("[]") in ("UHUGEINT", "BIGNUM", "BIT", "VARIANT", "TIME WITH TIME ZONE"):
-                raise PipelineError(f"column {column!r} is {kind}, which DuckDB exports wrongly: cast it to VARCHAR")
-        table = pa.table(result)
-        if self.spec.value_format != "protobuf":
-            return table
-        # The sum of integers has 128 bits, which Protobuf lacks.
-        kinds = zip(table.schema, map(str, result.types), strict=True)
-        return table.cast(pa.schema(it.with_type(pa.int64()) if kind == "HUGEINT" else it for it, kind in kinds))
+            self._connection.register(name, for_sql(name, table))
+        if (result := self._connection.sql(query)) is None:
+            raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
+        return of_relation(result, self.spec.value_format == "protobuf")
 
     def _sorted(self, table: pa.Table) -> pa.Table:
         """Sort a result by its times, so that a pipeline that reads it rejects nothing."""
         # The query may have renamed the start of the window.
         stamps = (it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type))
-        times = dict.fromkeys(["window_start", *(rows.time for rows in self.spec.rows.values()), *stamps])
+        own = (it for rows in self.spec.rows.values() for it in (rows.time, *rows.time_names))
+        times = dict.fromkeys(["window_start", *own, *stamps])
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary)
         columns = [it for it in times if it in table.column_names and not any(of(table[it].type) for of in unsortable)]
         return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table

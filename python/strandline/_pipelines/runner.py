@@ -6,6 +6,7 @@ import logging
 import threading
 import time
 import uuid
+import warnings
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -14,9 +15,10 @@ import pyarrow as pa
 from strandline import errors
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition
 from strandline._pipelines.specs import PipelineError, PipelineStatus
-from strandline._pipelines.starts import first_offsets
-from strandline._pipelines.store import Store, last_state, rejections
+from strandline._pipelines.starts import first_ranges
+from strandline._pipelines.store import Store, last_state, rejections, state_topic_id
 from strandline._pipelines.windows import NEVER, Windows
+from strandline.scan import Committed
 
 if TYPE_CHECKING:
     from strandline._pipelines.inputs import Ranges
@@ -52,6 +54,10 @@ class Runner:
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
         self.stopping = threading.Event()
+        # Set once the start is saved: each record that is sent afterwards is read.
+        self.begun = threading.Event()
+        self.has_query_failed = False
+        self.state_id: str | None = None
         # This run, and the one whose state it has continued.
         self.known_runs: set[str | None] = {self.id}
         # The offsets at which `until="latest"` ends.
@@ -62,6 +68,17 @@ class Runner:
         if self.stopping.wait(seconds):
             raise _Stopped
 
+    def check_state_topic(self) -> None:
+        """Stop if the topic with the state was deleted, because the next run would write everything again."""
+        with suppress(errors.UnknownTopicOrPartitionError):
+            if state_topic_id(self.spec, self.client) == self.state_id:
+                return
+        name, topic = self.spec.name, self.spec.state_topic
+        raise PipelineError(
+            f"pipeline {name!r} has stopped, because its topic {topic} was deleted, so the next run would begin again: "
+            f"reset(start=strandline.committed({name!r})) continues after the rows that were read, without open windows"
+        )
+
     def run(self, until_latest: bool) -> PipelineStatus:
         """Run until it is stopped, or has caught up. After a failure that may pass it continues from its state."""
         has_started = is_retry = False
@@ -71,15 +88,19 @@ class Runner:
         with suppress(_Stopped):
             while True:
                 try:
+                    if is_retry:
+                        self.check_state_topic()
                     # A new producer would fence the process that has replaced this one.
                     if is_retry and (last_state(self.spec, self.client) or {}).get("run") not in self.known_runs:
                         raise elsewhere
                     with closing(Store(self.spec, self.client, self.pause)) as store:
                         steps = Steps(self, store, until_latest)
                         has_started = is_retry = True
+                        self.begun.set()
                         steps.run()
                     break
                 except _QueryFailed as failed:
+                    self.has_query_failed = True
                     raise failed.args[0] from failed.args[0].__cause__
                 except (errors.ProducerFencedError, errors.InvalidProducerEpochError) as error:
                     raise elsewhere from error
@@ -101,11 +122,16 @@ class Steps:
         """Load the state, and check that it can be continued."""
         self.runner, self.store, self.until_latest = runner, store, until_latest
         spec = self.spec = runner.spec
-        state = store.load() or {}
+        runner.state_id = state_topic_id(spec, runner.client)
+        if (state := store.load()) is None:
+            state = {}
+            self._warn_of_lost_state()
         if "run" in state:
             runner.known_runs.add(state["run"])
         if "windows" in state and state["settings"] != spec.settings():
             raise spec.needs_reset(f"its inputs or windows were {state['settings']}, and are {spec.settings()}")
+        if state.get("times", self._times()) != self._times():
+            raise spec.needs_reset(f"its time columns were {state['times']}, and are {self._times()}")
         if spec.output is not None:
             store.create(spec.output)
         saved = state.get("inputs", {})
@@ -124,12 +150,21 @@ class Steps:
             self._table_ends(name)
         self._check_retention()
         if "windows" not in state:
-            self.windows.begin, found = first_offsets(spec, self.readers, state)
+            self.windows.start, found = first_ranges(spec, runner.client, self.readers, state)
             for name, ranges in found.items():
                 for partition, (offset, _) in ranges.items():
                     self.windows.open(name, partition, offset)
         # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
         self._commit([], [])
+
+    def _times(self) -> dict[str, str]:
+        return {name: rows.time_source for name, rows in self.spec.rows.items()}
+
+    def _warn_of_lost_state(self) -> None:
+        """Warn if the group's offsets show that a pipeline without a state has run before."""
+        if not isinstance(self.spec.start, Committed) and self.store.has_offsets():
+            sentence = f"pipeline {self.spec.name!r} has no state in {self.spec.state_topic}, but its group has offsets"
+            warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
 
     def _check_retention(self) -> None:
         for name, rows in self.spec.rows.items():
@@ -154,6 +189,7 @@ class Steps:
             if time.monotonic() > self.tables_at + TABLES:
                 for name, table in self.tables.items():
                     table.read(self._table_ends(name))
+                self.runner.check_state_topic()
                 self.tables_at = time.monotonic()
             lanes = self.windows.lanes
             lag = sum(max(0, end - max(lanes[key].next, lanes[key].judged)) for key, end in ends.items())
@@ -293,6 +329,7 @@ class Steps:
         state = {
             "run": self.runner.id,
             "settings": self.spec.settings(),
+            "times": self._times(),
             "inputs": inputs,
             "windows": self.windows.state(),
         }
@@ -302,6 +339,7 @@ class Steps:
             read_to = max(lane.next, lane.judged)
             offsets[key] = min(read_to, offsets.get(key, read_to))
         self.committed_at = time.monotonic()
+        self.runner.check_state_topic()
         self.store.commit(results, rejected, state, offsets)
         status = self.runner.status
         self.runner.status = status._replace(

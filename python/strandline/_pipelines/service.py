@@ -90,6 +90,7 @@ def main(arguments: list[str]) -> int:
     if not found:
         parser.error(f"{given.file} has no pipeline: assign the result of client.pipeline(...) to a variable")
     try:
+        found = _in_order(found)
         _create_links(list(found.values()))
         if given.until:
             for name, pipeline in found.items():
@@ -105,14 +106,27 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
+def _reads(pipeline: Pipeline) -> set[str]:
+    return {it.topic for it in pipeline._spec.rows.values()} | {it.topic for it in pipeline._spec.tables.values()}
+
+
+def _in_order(pipelines: dict[str, Pipeline]) -> dict[str, Pipeline]:
+    """Put each pipeline after those whose output it reads, so that `--until` leaves nothing between them."""
+    waiting, ordered = list(pipelines.values()), {}
+    while waiting:
+        free = (it for it in waiting if not any(of is not it and of._spec.output in _reads(it) for of in waiting))
+        first = next(free, waiting[0])
+        waiting.remove(first)
+        ordered[first.name] = first
+    return ordered
+
+
 def _create_links(pipelines: list[Pipeline]) -> None:
     """Create the outputs that other pipelines read, because those fail at their start without them."""
     from strandline._pipelines.store import Store
 
     for pipeline in pipelines:
-        others = [it._spec for it in pipelines if it is not pipeline]
-        read = {it.topic for spec in others for it in spec.rows.values()}
-        read |= {it.topic for spec in others for it in spec.tables.values()}
+        read = {topic for it in pipelines if it is not pipeline for topic in _reads(it)}
         if (output := pipeline._spec.output) is not None and output in read:
             with closing(Store(pipeline._spec, pipeline._client)) as store:
                 store.create(output)
@@ -127,8 +141,10 @@ def _follow(pipelines: dict[str, Pipeline], address: str | None) -> None:
     if address:
         _serve(address, running)
     try:
-        running.update({name: pipeline.start() for name, pipeline in pipelines.items()})
-        print(f"running: {', '.join(running)}", flush=True)
+        # Readers first: one that starts at "latest" would miss what the others write before that.
+        for name, pipeline in reversed(pipelines.items()):
+            running[name] = pipeline.start()
+        print(f"running: {', '.join(pipelines)}", flush=True)
         while not signals and all(live.running for live in running.values()):
             next(iter(running.values())).wait(0.1)
     finally:

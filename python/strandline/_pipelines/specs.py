@@ -53,7 +53,16 @@ def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if errors not in ("raise", "null", "reject", "column"):
         sentence = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
         raise ValueError(sentence)
-    return {"value": "json", **options, "errors": "column" if errors == "reject" else errors}
+    checked = {"value": "json", **options, "errors": "column" if errors == "reject" else errors}
+    if (columns := options.get("columns")) is not None:
+        names = [columns] if isinstance(columns, str) else columns
+        checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
+    return checked
+
+
+def source_of(options: Mapping[str, Any], column: str) -> str:
+    """Return the name that a column has before `columns=` renames it."""
+    return str((options.get("columns") or {}).get(column, column))
 
 
 @dataclass(frozen=True)
@@ -65,6 +74,19 @@ class Rows:
     before: int = 0
     after: int = 0
     options: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def time_source(self) -> str:
+        """The time column before `columns=` renames it."""
+        return source_of(self.options, self.time)
+
+    @property
+    def time_names(self) -> list[str]:
+        """The names that the time column may have after `columns=`."""
+        columns = self.options.get("columns")
+        if columns is None:
+            return [self.time, self.time.removeprefix("value.")]
+        return [name for name, source in columns.items() if source == self.time_source]
 
 
 @dataclass(frozen=True)
@@ -104,6 +126,7 @@ class Spec:
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
             (self.batch_rows < 1, "batch_rows must be at least 1"),
             (self.output in [rows.topic for rows in self.rows.values()], "its output must not be an input of rows"),
+            (self.output == self.state_topic, "its output must not be the topic of its state"),
             (
                 isinstance(self.key, dict) and self.output is not None and self.output not in self.key,
                 f"key is a dict of topic to columns, and lacks the output {self.output}",
@@ -139,7 +162,7 @@ class Spec:
         """Return whether an input is the first of those that read the same records, and so reject the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
-            return [rows.topic, rows.time, *(rows.options.get(it) for it in _OPTIONS if it != "columns")]
+            return [rows.topic, rows.time_source, *(rows.options.get(it) for it in _OPTIONS if it != "columns")]
 
         return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name])) == name
 

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import datetime as dt
+import operator
 import warnings
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from strandline._pipelines.windows import NEVER
+from strandline._pipelines.windows import NEVER, Start
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from strandline._pipelines.inputs import Ranges, Reader
     from strandline._pipelines.specs import Spec
 
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
-def _time_of(topic: Any, start: Any) -> int | None:
+def time_of(topic: Any, position: Any) -> int | None:
     """Return the milliseconds of a position that is a time."""
-    since: int | None = topic.scan(start, columns=["offset"])._native.state()["times"][0]
+    since: int | None = topic.scan(position, columns=["offset"])._native.state()["times"][0]
     return since
 
 
@@ -27,51 +27,67 @@ def _at(millis: int) -> dt.datetime:
     return _EPOCH + dt.timedelta(milliseconds=max(millis, 0))
 
 
+def _offset_in(start: Any, partition: int) -> int:
+    """Return the offset that a position names for a partition, or 0."""
+    if isinstance(start, Mapping):
+        start = start.get(partition)
+    elif isinstance(start, list | tuple):
+        start = start[partition] if partition < len(start) else None
+    return operator.index(start) if hasattr(start, "__index__") else 0
+
+
 def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
-    """Return the state that `reset` saves: a time or offsets, because "latest" and "1h" move with time."""
+    """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
     topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
-    if (time := _time_of(topics[0], start)) is not None:
+    if (time := time_of(topics[0], start)) is not None:
         return {"start": time}
-    ranges = {topic.name: topic.scan(start, columns=["offset"]).ranges for topic in topics}
-    return {"starts": {name: {index: first for index, (first, _) in it.items()} for name, it in ranges.items()}}
-
-
-def first_offsets(spec: Spec, readers: Mapping[str, Reader], state: Mapping[str, Any]) -> tuple[int, dict[str, Ranges]]:
-    """Return `first_ranges` for a first run: from the start that `reset` has saved, or else from the spec's."""
-    if "start" in state:
-        return first_ranges(spec, readers, _at(state["start"]))
-    if "starts" not in state:
-        return first_ranges(spec, readers, spec.start)
-    found = {}
-    for name, rows in spec.rows.items():
-        saved = state["starts"].get(rows.topic)
-        bounds = readers[name].bounds("earliest" if saved else spec.start)
-        found[name] = {index: ((saved or {}).get(str(index), first), end) for index, (first, end) in bounds.items()}
-    _warn_of_skipped(spec, readers, found)
-    return NEVER, found
+    starts: dict[str, dict[str, int]] = {}
+    ahead: dict[str, dict[str, int]] = {}
+    for topic in topics:
+        for index, (first, _) in topic.scan(start, columns=["offset"]).ranges.items():
+            starts.setdefault(topic.name, {})[str(index)] = first
+            if (offset := _offset_in(start, index)) > first:
+                ahead.setdefault(topic.name, {})[str(index)] = offset
+    return {"starts": starts, "ahead": ahead}
 
 
 def first_ranges(
-    spec: Spec, readers: Mapping[str, Reader], start: Any, end: Any = "latest"
-) -> tuple[int, dict[str, Ranges]]:
-    """Return the start of the first window, or `NEVER`, and the offsets to read of each input of rows.
+    spec: Spec, client: Any, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
+) -> tuple[Start, dict[str, Ranges]]:
+    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`, or else empty.
 
     Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
     """
-    is_by_timestamp = spec.window is not None and all(it.time == "timestamp" for it in spec.rows.values())
-    time = _time_of(readers[next(iter(spec.rows))].topic, start) if is_by_timestamp else None
-    if time is None or spec.window is None:
-        found = {name: readers[name].bounds(start, end) for name in spec.rows}
-        _warn_of_skipped(spec, readers, found)
-        return NEVER, found
-    begin = time // spec.window * spec.window
-    return begin, {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
+    if "start" not in saved and "starts" not in saved:
+        saved = fixed(spec, client, spec.start)
+    if "start" in saved:
+        if spec.window is not None and all(it.time_source == "timestamp" for it in spec.rows.values()):
+            begin = saved["start"] // spec.window * spec.window
+            found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
+            return Start(begin=begin), found
+        start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
+        found = {name: readers[name].bounds(_at(saved["start"]), end) for name in spec.rows}
+    else:
+        if any(rows.topic not in saved["starts"] for rows in spec.rows.values()):
+            # An input was added after the reset.
+            own = fixed(spec, client, spec.start)
+            if "start" in own:
+                problem = "an input was added after a reset to offsets, and its start is a time"
+                raise spec.needs_reset(problem)
+            saved = {it: own[it] | saved.get(it, {}) for it in own}
+        start, found = Start(ahead=saved.get("ahead", {})), {}
+        for name, rows in spec.rows.items():
+            firsts, bounds = saved["starts"][rows.topic], readers[name].bounds("earliest", end)
+            found[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
+    _warn_of_skipped(spec, readers, start, found)
+    return start, found
 
 
-def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], found: Mapping[str, Ranges]) -> None:
+def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
+    is_ahead = bool(start.ahead) or _at(start.since) > dt.datetime.now(dt.timezone.utc)
     for name in found if spec.window is not None else ():
         log = readers[name].bounds()
-        if any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
+        if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
             sentence = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
             warnings.warn(f"{sentence}, so its first windows and margins may lack rows", stacklevel=2)
             return

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from strandline import errors
-from strandline._pipelines.query import visible
+from strandline._pipelines.columns import visible
 from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.windows import OFFSET, PARTITION, REASON
+from strandline._pipelines.windows import OFFSET, PARTITION, REASON, TEXT
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
@@ -49,6 +49,9 @@ _OF_TRANSACTION = (
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
     """Return the records for the rejected rows of an input."""
     row = visible(rows)
+    for at, column in enumerate(row.column_names):
+        if TEXT + column in rows.column_names:
+            row = row.set_column(at, column, rows[TEXT + column])
     row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
     columns = {"input": pa.repeat(name, rows.num_rows), "topic": pa.repeat(topic, rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
@@ -64,6 +67,24 @@ def _large(rows: pa.Table) -> list[bool]:
     if rows.num_rows <= 1 or rows.nbytes <= LARGE:
         return [rows.nbytes > LARGE] * rows.num_rows
     return _large(rows[: rows.num_rows // 2]) + _large(rows[rows.num_rows // 2 :])
+
+
+def printable(table: pa.Table) -> list[dict[str, Any]]:
+    """Return the rows of a table for a message or a display, also if Python cannot hold one of their times."""
+
+    def cell(value: pa.Scalar) -> Any:
+        try:
+            return value.as_py()
+        except (OverflowError, ValueError):
+            return f"<{value.type} out of range>"
+
+    return [{name: cell(table[name][at]) for name in table.column_names} for at in range(table.num_rows)]
+
+
+def state_topic_id(spec: Spec, client: Any) -> str | None:
+    """Return the id of the topic with the state, which changes if that is created again."""
+    found: str | None = client.topic(spec.state_topic).scan(columns=["offset"])._native.state()["topic_id"]
+    return found
 
 
 def last_state(spec: Spec, client: Any) -> dict[str, Any] | None:
@@ -153,6 +174,12 @@ class Store:
         self.settled(self.spec.state_topic)
         return last_state(self.spec, self.client)
 
+    def has_offsets(self) -> bool:
+        """Return whether the pipeline's group has committed offsets."""
+        with suppress(errors.KafkaError):
+            return bool(self.client.admin().list_offsets(self.spec.name))
+        return False
+
     def has_written(self, topic: str) -> bool:
         """Return whether this producer has written to a topic. The fence has waited for the markers of earlier ones."""
         return topic in self._written
@@ -189,9 +216,8 @@ class Store:
             row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
             if error.retriable or isinstance(error, _OF_TRANSACTION):
                 raise error
-            sentence = (
-                f"pipeline {self.spec.name!r} could not write {table.slice(row, 1).to_pylist()[0]!r:.300} to {topic}"
-            )
+            shown = printable(table.slice(row, 1))[0]
+            sentence = f"pipeline {self.spec.name!r} could not write {shown!r:.300} to {topic}"
             raise PipelineError(f"{sentence}: {error}") from error
         ends = self._written.setdefault(topic, {})
         ends.update({index: part.last_offset + 1 for index, part in sent.partitions.items()})

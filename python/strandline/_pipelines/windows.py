@@ -10,7 +10,7 @@ The state is offsets and clocks. After a restart the rows from `oldest` on are a
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -24,10 +24,14 @@ if TYPE_CHECKING:
 
     from strandline._pipelines.specs import Rows, Spec
 
+# The prefix of the columns that only the pipeline uses. Fields may begin with underscores, so it is a control code.
+OWN = "\x1f\x1f"
 # The columns that the reader adds to each row. `ERROR` is the reason why a record cannot be decoded.
-PARTITION, OFFSET, STAMP, TIME, ERROR = "__partition", "__offset", "__timestamp", "__time", "__error"
+PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + it for it in ("partition", "offset", "timestamp", "time", "error"))
 # The clock of the row's partition before the row, and why the row is rejected.
-CLOCK, REASON = "__clock", "__reason"
+CLOCK, REASON = OWN + "clock", OWN + "reason"
+# The prefix of a time column as it was before it was parsed. Only rejected rows keep it.
+TEXT = OWN + "text of "
 # The clock of a partition without rows. Sums with it do not overflow.
 NEVER = -(2**62)
 # How far a row's time may be ahead of its record's timestamp.
@@ -36,6 +40,26 @@ AHEAD = 5 * 60_000
 MOST_WINDOWS = 100_000
 AFTER_MOVE = "late after an idle move"
 INSTANT = pa.timestamp("ms", "UTC")
+
+
+@dataclass(frozen=True)
+class Start:
+    """The part of a pipeline's start that its first offsets cannot express, because those records may not exist yet."""
+
+    # The start of the first window.
+    begin: int = NEVER
+    # Records with an older timestamp are skipped.
+    since: int = NEVER
+    # The first offsets that were beyond the end of the log, by topic and partition.
+    ahead: dict[str, dict[str, int]] = field(default_factory=dict)
+
+    def without_earlier(self, topic: str, partition: int, rows: pa.Table) -> pa.Table:
+        """Return the rows of a partition that are not before this start."""
+        if self.since > NEVER:
+            rows = rows.filter(pc.greater_equal(rows[STAMP], self.since))
+        if (first := self.ahead.get(topic, {}).get(str(partition))) is not None:
+            rows = rows.filter(pc.greater_equal(rows[OFFSET], first))
+        return rows
 
 
 @dataclass
@@ -108,8 +132,7 @@ class Windows:
         self.spec = spec
         self.wants_empty = wants_empty
         self.closed: int | None = state["closed"] if state else None
-        # The start of the first window, if the pipeline begins at a time.
-        self.begin: int = state.get("begin", NEVER) if state else NEVER
+        self.start = Start(**{it: state[it] for it in ("begin", "since", "ahead") if state and it in state})
         self.lanes: dict[tuple[str, int], Lane] = {
             (name, int(partition)): Lane.restored(lane)
             for name, lanes in (state["lanes"] if state else {}).items()
@@ -121,7 +144,7 @@ class Windows:
         lanes: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
         for (name, partition), lane in self.lanes.items():
             lanes[name][str(partition)] = lane.state()
-        return {"closed": self.closed, "begin": self.begin, "lanes": lanes}
+        return {"closed": self.closed, **asdict(self.start), "lanes": lanes}
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Its rows of closed windows are late."""
@@ -141,7 +164,7 @@ class Windows:
     @property
     def has_open_rows(self) -> bool:
         """Whether a row waits for its window to close."""
-        closed = self.begin if self.closed is None else self.closed
+        closed = self.start.begin if self.closed is None else self.closed
         return any(pc.max(table[TIME]).as_py() >= closed for lane in self.lanes.values() for table in lane.held)
 
     def limit(self, key: tuple[str, int]) -> int:
@@ -163,6 +186,8 @@ class Windows:
         """Take a lane's rows before the offset `end`. Return those that are rejected for the first time."""
         lane = self.lanes[key]
         lane.next = end
+        if rows is not None:
+            rows = self.start.without_earlier(self.spec.rows[key[0]].topic, key[1], rows)
         if rows is None or not rows.num_rows:
             return None
         lane.lead += rows.num_rows
@@ -172,7 +197,8 @@ class Windows:
             clocks = pa.repeat(NEVER, rows.num_rows)
         else:
             reasons, clocks = self._judge(lane, rows, reasons, self.spec.window)
-        accepted, rejected = rows.append_column(CLOCK, clocks), None
+        accepted = rows.drop_columns([it for it in rows.column_names if it.startswith(TEXT)])
+        accepted, rejected = accepted.append_column(CLOCK, clocks), None
         if reasons.null_count < len(reasons):
             accepted = accepted.filter(reasons.is_null())
             is_new = pc.and_(reasons.is_valid(), pc.greater_equal(rows[OFFSET], lane.judged))
@@ -180,8 +206,8 @@ class Windows:
                 # Only idle moves can differ from those of the input that reports the same rows.
                 is_new = pc.and_(is_new, pc.equal(reasons, AFTER_MOVE))
             rejected = rows.append_column(REASON, reasons).filter(is_new)
-        if self.begin > NEVER:
-            accepted = accepted.filter(pc.greater_equal(accepted[TIME], self.begin - self.spec.rows[key[0]].before))
+        if (begin := self.start.begin) > NEVER:
+            accepted = accepted.filter(pc.greater_equal(accepted[TIME], begin - self.spec.rows[key[0]].before))
         if accepted.num_rows:
             lane.held.append(accepted)
         # Many small tables are slow to slice.
@@ -275,7 +301,7 @@ class Windows:
         size = self.spec.window or 1
         found = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
         first, last = min((it["min"] for it in found), default=-NEVER), max((it["max"] for it in found), default=NEVER)
-        first, last = max(first // size * size, self.begin), last // size * size + size
+        first, last = max(first // size * size, self.start.begin), last // size * size + size
         if self.wants_empty and self.closed is None and (count := (last - first) // size) > 100 * MOST_WINDOWS:
             sentence = f"the rows of pipeline {self.spec.name!r} span {count:,} windows from the time {first} on"
             raise PipelineError(f"{sentence}, too many for a query on the empty ones: start after the oldest rows")

@@ -1,0 +1,103 @@
+"""Checks what goes into DuckDB and what comes out of it, at every depth of nested types."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.columns import OF_RECORDS
+from strandline._pipelines.specs import PipelineError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_EXPORTED_WRONGLY = ("UHUGEINT", "BIGNUM", "VARINT", "BIT", "VARIANT", "TIME WITH TIME ZONE")
+
+
+def for_sql(name: str, table: pa.Table) -> pa.Table:
+    """Return an input whose names differ in more than case, which DuckDB ignores. A field hides a record's column."""
+    names = Counter(column.lower() for column in table.column_names)
+    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in OF_RECORDS])
+    _check_names(name, list(table.schema), "")
+    return table
+
+
+def _check_names(name: str, fields: list[pa.Field], path: str) -> None:
+    seen: dict[str, str] = {}
+    for it in fields:
+        if (first := seen.setdefault(it.name.lower(), it.name)) != it.name:
+            sentence = f"input {name!r} has the columns {path}{first} and {path}{it.name}, which are one name in SQL"
+            advice = "leave one out with schema=" if path else "rename one with columns="
+            raise PipelineError(f"{sentence}: {advice}")
+        _check_names(name, [it.type.field(at) for at in range(it.type.num_fields)], f"{path}{it.name}.")
+
+
+def _children(kind: Any) -> list[Any]:
+    """Return the types directly within a type of DuckDB."""
+    is_nested = kind.id in ("list", "array", "struct", "tuple", "map", "union")
+    return [child for _, child in kind.children if hasattr(child, "id")] if is_nested else []
+
+
+def _check_type(column: str, kind: Any, verb: str = "is") -> None:
+    if str(kind) in _EXPORTED_WRONGLY:
+        raise PipelineError(f"column {column!r} {verb} {kind}, which DuckDB exports wrongly: cast it to VARCHAR")
+    for child in _children(kind):
+        _check_type(column, child, "contains")
+
+
+def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
+    """Yield the arrays within a nested one."""
+    if pa.types.is_map(cells.type):
+        cells = cells.cast(pa.list_(cells.type.field(0)))
+    if pa.types.is_union(cells.type):
+        parts = [cells.field(at) for at in range(cells.type.num_fields)]
+    elif pa.types.is_nested(cells.type):
+        parts = cells.flatten() if pa.types.is_struct(cells.type) else [cells.flatten()]
+    else:
+        yield cells
+        return
+    for part in parts:
+        yield from _leaves(part)
+
+
+def _is_infinite(cells: pa.Array) -> bool:
+    """Return whether dates or timestamps have DuckDB's infinity, which it exports as the greatest number."""
+    if not pa.types.is_timestamp(cells.type) and not pa.types.is_date(cells.type):
+        return False
+    bits = cells.type.bit_width
+    ends = pc.min_max(cells.view(pa.int32() if bits == 32 else pa.int64())).as_py()
+    return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
+
+
+def _narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
+    """Return a type with 64 bits in place of each HUGEINT."""
+    if kind.id == "hugeint":
+        return pa.int64()
+    children = _children(kind)
+    if pa.types.is_struct(of):
+        return pa.struct([it.with_type(_narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
+    if pa.types.is_map(of):
+        return pa.map_(_narrowed(of.key_type, children[0]), _narrowed(of.item_type, children[1]))
+    if kind.id in ("list", "array") and (item := _narrowed(of.value_type, children[0])) != of.value_type:
+        return pa.list_(item)
+    return of
+
+
+def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
+    """Return the rows of a relation, unless their export would change them."""
+    kinds = relation.types
+    for column, kind in zip(relation.columns, kinds, strict=True):
+        _check_type(column, kind)
+    table = pa.table(relation)
+    for column, cells in zip(table.column_names, table.columns, strict=True):
+        if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
+            sentence = f"column {column!r} has an infinite date or timestamp, which only DuckDB knows"
+            raise PipelineError(f"{sentence}: replace it with null, or cast it to VARCHAR")
+    if not is_protobuf:
+        return table
+    # The sum of integers has 128 bits, which Protobuf lacks.
+    fields = [it.with_type(_narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
+    return table.cast(pa.schema(fields))
