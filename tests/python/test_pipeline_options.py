@@ -53,6 +53,7 @@ def test_start_returns_with_latest_fixed(cluster: sl.Cluster) -> None:
     assert run(cluster, window=None) == [1]
 
 
+@pytest.mark.filterwarnings("ignore:start is offset 2")
 @pytest.mark.parametrize("by_reset", [False, True])
 @pytest.mark.parametrize("kind", ["time", "offset", "list", "dict"])
 def test_a_start_that_is_not_reached_yet_is_kept(cluster: sl.Cluster, kind: str, by_reset: bool) -> None:
@@ -196,6 +197,15 @@ def test_a_first_record_of_junk_is_rejected(cluster: sl.Cluster, value: str, win
     with cluster.producer() as producer:
         producer.send_table("in", pa.table({"ts": [1, 1001]}), value_format="json" if value == "json" else "avro")
     assert run(cluster, inputs=inputs, window=window) == ([1] if window else [1, 1001])
+
+
+@pytest.mark.parametrize("value", ["json", "schema"])
+def test_much_junk_is_rejected_or_stops_it_with_advice(cluster: sl.Cluster, value: str) -> None:
+    put(cluster, *[b"junk"] * 600)
+    with pytest.raises(sl.PipelineError, match='errors="reject"'):
+        run(cluster, inputs={"events": sl.rows("in", value=value)})
+    inputs = {"events": sl.rows("in", value=value, errors="reject")}
+    assert pipeline(cluster, inputs=inputs).run(until="latest").rejected == 600
 
 
 def test_a_row_that_the_sample_misses_among_junk_has_its_fields(cluster: sl.Cluster) -> None:

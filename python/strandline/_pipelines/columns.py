@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.specs import PipelineError, source_of
+from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.windows import OWN, TEXT, TIME
 
 if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
 
-# The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
-OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 # The identity of a table's row, and whether its record has no value.
 KEY, TOMBSTONE = OWN + "key", OWN + "tombstone"
 # Times beyond the years 1 to 9999 are taken for none.

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.columns import OF_RECORDS
-from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.specs import OF_RECORDS, PipelineError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

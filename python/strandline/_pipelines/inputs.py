@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import base64
 import math
+import re
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.columns import KEY, OF_RECORDS, TOMBSTONE, shaped
-from strandline._pipelines.specs import PipelineError, Rows, Table
+from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
+from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table
 from strandline._pipelines.windows import ERROR, OFFSET, PARTITION, STAMP, concat
 from strandline.errors import InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from strandline._pipelines.specs import Spec
     from strandline.scan import Scan
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
 Ranges = dict[int, tuple[int, int]]
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
+# What a scan raises if the values in its sample are all undecodable.
+_NO_COLUMNS = re.compile(r"no record is a JSON object|no value of topic \S+ has a schema")
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
@@ -31,6 +35,12 @@ def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
     for count in pc.value_counts(table[PARTITION]).to_pylist():
         yield count["values"], table.slice(first, count["counts"])
         first += count["counts"]
+
+
+def _samples(ranges: Ranges) -> Iterator[Ranges]:
+    """Cut offsets into parts of which a scan's sample has each record."""
+    for partition, (start, end) in ranges.items():
+        yield from ({partition: (first, min(end, first + _SAMPLE))} for first in range(start, end, _SAMPLE))
 
 
 class Reader:
@@ -90,20 +100,20 @@ class Reader:
         """Fix the fields, by a sample of the whole topic, or else by the first of these records that have some."""
         if self.fields is not None or not self._has_fields:
             return
-        self._note_fields(self.topic.scan(partitions=self.partitions, **self.options))
-        for partition, (start, end) in ranges.items() if self.options["value"] == "json" else ():
-            for first in range(start, end, _SAMPLE):
-                if self.fields is None:
-                    self._note_fields(self._scan({partition: (first, min(end, first + _SAMPLE))}, **self.options))
+        self._note_fields(partial(self.topic.scan, partitions=self.partitions))
+        for part in _samples(ranges) if self.options["value"] == "json" else ():
+            if self.fields is None:
+                self._note_fields(partial(self._scan, part))
 
-    def _note_fields(self, scan: Scan) -> None:
+    def _note_fields(self, scan_with: Callable[..., Scan]) -> None:
         try:
-            schema = scan.schema
+            scan = scan_with(**self.options)
         except ValueError as error:
             # Reading those records applies `errors=` to them.
-            if "no record is a JSON object" in str(error):
+            if _NO_COLUMNS.search(str(error)):
                 return
             raise
+        schema = scan.schema
         state = scan._native.state()
         if columns := [(name, index) for name, index in state["columns"] if isinstance(index, int)]:
             # A column's name does not show whether the scan has added its prefix `value.`.
@@ -125,21 +135,7 @@ class Reader:
         """Return the committed rows at these offsets."""
         self._infer(ranges)
         is_json = self.options["value"] == "json"
-        schema = (self.fields or pa.schema([])) if is_json else None
-        tombstones = TOMBSTONE if isinstance(self.input, Table) else None
-        scan = self._scan(ranges, **self.options, schema=schema, tombstones=tombstones)
-        for partition, (start, end) in ranges.items():
-            if isinstance(self.input, Rows) and start < end and scan.ranges.get(partition) != (start, end):
-                raise self.spec.needs_reset(f"offset {start} of {self.input.topic}-{partition} is not in the log")
-        if not self.wants_headers:
-            scan = scan.select([name for name in scan.columns if name != "headers"])
-        try:
-            table = scan.to_pyarrow()
-        except InvalidRecordError as error:
-            policy = "reject" if isinstance(self.input, Rows) else "null"
-            advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
-            sentence = f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}"
-            raise PipelineError(sentence) from error
+        table = self._records(ranges)
         own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         own[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":
@@ -153,6 +149,40 @@ class Reader:
         for name, column in own.items():
             table = table.append_column(name, column)
         return shaped(self.spec, self.name, table, lacks_fields=self._has_fields and self.fields is None)
+
+    def _records(self, ranges: Ranges) -> pa.Table:
+        """Return the table of a scan of these offsets."""
+        schema = (self.fields or pa.schema([])) if self.options["value"] == "json" else None
+        try:
+            return self._table(ranges, schema=schema)
+        except InvalidRecordError as error:
+            raise self._unreadable(error) from error
+        except ValueError as error:
+            if not _NO_COLUMNS.search(str(error)):
+                raise
+            if sum(end - start for start, end in ranges.values()) > _SAMPLE:
+                return concat([self._records(part) for part in _samples(ranges)])
+            table = self._table(ranges, value="binary")
+            is_junk, table = table["value"].is_valid(), table.drop_columns("value")
+            if self.options["errors"] == "raise" and pc.any(is_junk).as_py():
+                raise self._unreadable(error) from error
+            if self.options["errors"] != "column":
+                return table
+            found = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
+            return table.drop_columns("error").append_column("error", pc.if_else(is_junk, found, table["error"]))
+
+    def _table(self, ranges: Ranges, **options: Any) -> pa.Table:
+        tombstones = TOMBSTONE if isinstance(self.input, Table) else None
+        scan = self._scan(ranges, **self.options | options, tombstones=tombstones)
+        for partition, (start, end) in ranges.items():
+            if isinstance(self.input, Rows) and start < end and scan.ranges.get(partition) != (start, end):
+                raise self.spec.needs_reset(f"offset {start} of {self.input.topic}-{partition} is not in the log")
+        return scan.select([it for it in scan.columns if it != "headers" or self.wants_headers]).to_pyarrow()
+
+    def _unreadable(self, error: Exception) -> PipelineError:
+        policy = "reject" if isinstance(self.input, Rows) else "null"
+        advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
+        return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
 
     def _without_errors(self, table: pa.Table) -> pa.Table:
         """Name the fields as a scan without the column `error` does."""

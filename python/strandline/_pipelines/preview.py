@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.columns import KEY, OF_RECORDS, TOMBSTONE, is_text, parse_times, shaped
+from strandline._pipelines.columns import KEY, TOMBSTONE, is_text, parse_times, shaped
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition, column_names, last_of_each_key
 from strandline._pipelines.query import to_table
-from strandline._pipelines.specs import PipelineError, source_of
-from strandline._pipelines.starts import first_ranges, fixed, time_of
+from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
+from strandline._pipelines.starts import first_ranges, fixed
 from strandline._pipelines.windows import (
     ERROR,
     NEVER,
@@ -46,7 +46,8 @@ def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Ta
     """Return the rows between two positions, the tables, and the start."""
     readers = {name: Reader(spec, name, client) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
-    until, rows = time_of(readers[next(iter(spec.rows))].topic, end), {}
+    until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
+    rows = {}
     for name in spec.rows:
         table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
         table = table if until is None else table.filter(pc.less(table[STAMP], until))

@@ -70,9 +70,13 @@ class Runner:
 
     def check_state_topic(self) -> None:
         """Stop if the topic with the state was deleted, because the next run would write everything again."""
-        with suppress(errors.UnknownTopicOrPartitionError):
-            if state_topic_id(self.spec, self.client) == self.state_id:
-                return
+        # A broker that has just started may not know the topic yet.
+        for delay in (0, RETRY):
+            time.sleep(delay)
+            with suppress(errors.UnknownTopicOrPartitionError):
+                if state_topic_id(self.spec, self.client) == self.state_id:
+                    return
+                break
         name, topic = self.spec.name, self.spec.state_topic
         raise PipelineError(
             f"pipeline {name!r} has stopped, because its topic {topic} was deleted, so the next run would begin again: "

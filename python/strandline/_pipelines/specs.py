@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 _UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
+# The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
+OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 
 
 class PipelineError(RuntimeError):
@@ -85,7 +87,8 @@ class Rows:
         """The names that the time column may have after `columns=`."""
         columns = self.options.get("columns")
         if columns is None:
-            return [self.time, self.time.removeprefix("value.")]
+            bare = self.time.removeprefix("value.")
+            return [self.time] if bare in OF_RECORDS else [self.time, bare]
         return [name for name, source in columns.items() if source == self.time_source]
 
 

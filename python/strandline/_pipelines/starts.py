@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
-def time_of(topic: Any, position: Any) -> int | None:
+def _time_of(topic: Any, position: Any) -> int | None:
     """Return the milliseconds of a position that is a time."""
     since: int | None = topic.scan(position, columns=["offset"])._native.state()["times"][0]
     return since
@@ -39,7 +39,7 @@ def _offset_in(start: Any, partition: int) -> int:
 def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
     """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
     topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
-    if (time := time_of(topics[0], start)) is not None:
+    if (time := _time_of(topics[0], start)) is not None:
         return {"start": time}
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
@@ -68,16 +68,11 @@ def first_ranges(
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
         found = {name: readers[name].bounds(_at(saved["start"]), end) for name in spec.rows}
     else:
-        if any(rows.topic not in saved["starts"] for rows in spec.rows.values()):
-            # An input was added after the reset.
-            own = fixed(spec, client, spec.start)
-            if "start" in own:
-                problem = "an input was added after a reset to offsets, and its start is a time"
-                raise spec.needs_reset(problem)
-            saved = {it: own[it] | saved.get(it, {}) for it in own}
         start, found = Start(ahead=saved.get("ahead", {})), {}
         for name, rows in spec.rows.items():
-            firsts, bounds = saved["starts"][rows.topic], readers[name].bounds("earliest", end)
+            # An input that was added after the reset has no saved offsets.
+            firsts = saved["starts"].get(rows.topic, {})
+            bounds = readers[name].bounds("earliest" if firsts else spec.start, end)
             found[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
     _warn_of_skipped(spec, readers, start, found)
     return start, found
