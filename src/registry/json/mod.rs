@@ -3,12 +3,14 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`check`] | whether a text is a schema |
+//! | `anchors` | the parts that a `$ref` may name by their `$anchor` |
 //! | `parts` | a schema as conditions that all hold |
 //! | [`compatibility`] | whether all values of one schema are valid under another |
 //! | [`validate`] | whether one value is valid |
 //! | `pattern` | regular expressions |
 //! | `limits` | the comparison of lengths, sizes, ranges and patterns |
 
+mod anchors;
 pub mod check;
 pub mod compatibility;
 mod limits;
@@ -18,6 +20,7 @@ pub mod validate;
 
 use serde_json::Value;
 
+use self::anchors::Anchors;
 use crate::document::{Document, Edits};
 
 /// A schema with those that it refers to.
@@ -25,6 +28,8 @@ use crate::document::{Document, Edits};
 pub struct JsonSchema {
     /// The schema itself, and then the referenced ones, each with the name by which `$ref` means it.
     documents: Vec<(String, Document)>,
+    /// The anchors of each document.
+    anchors: Vec<Anchors>,
 }
 
 /// A part of a schema, with the document that its own references are in.
@@ -58,7 +63,8 @@ impl JsonSchema {
             let document = parse(text).map_err(|problem| format!("in the referenced schema {name}: {problem}"))?;
             documents.push(((*name).to_owned(), document));
         }
-        Ok(JsonSchema { documents })
+        let anchors = documents.iter().map(|(_, document)| Anchors::of(document.root())).collect();
+        Ok(JsonSchema { documents, anchors })
     }
 
     /// Returns the schema itself.
@@ -91,7 +97,7 @@ impl JsonSchema {
         let value = match fragment {
             "" => root,
             pointer if pointer.starts_with('/') => root.pointer(&decoded(pointer))?,
-            anchor => anchored(root, anchor, 0)?,
+            anchor => self.anchors.get(document)?.find(root, anchor)?,
         };
         Some(Node { document, value })
     }
@@ -108,19 +114,6 @@ impl JsonSchema {
             })
         })
     }
-}
-
-/// Returns the part of a schema with this `$anchor`, or with `#anchor` as its `$id`.
-fn anchored<'a>(value: &'a Value, anchor: &str, depth: usize) -> Option<&'a Value> {
-    let object = value.as_object().filter(|_| depth < 10)?;
-    let has = |key: &str| object.get(key).and_then(Value::as_str).map(|text| text.trim_start_matches('#'));
-    if has("$anchor") == Some(anchor) || has("$id") == Some(anchor) {
-        return Some(value);
-    }
-    ["$defs", "definitions"]
-        .into_iter()
-        .filter_map(|key| object.get(key)?.as_object())
-        .find_map(|definitions| definitions.values().find_map(|definition| anchored(definition, anchor, depth + 1)))
 }
 
 /// Decodes the percent signs of a URL's fragment.

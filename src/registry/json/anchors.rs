@@ -1,0 +1,52 @@
+//! An index of the anchors in a document, so that the work of a `$ref` does not grow with the number of definitions.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use crate::sizes::MAX_NAME;
+
+/// How deep definitions within each other are searched.
+const MAX_DEPTH: usize = 10;
+
+/// The parts with an `$anchor`, or with `#anchor` as their `$id`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Anchors {
+    /// The index of the first definition with each anchor; `None` for the root.
+    by_name: HashMap<String, Option<usize>>,
+    /// Each definition: the index of the one around it, its keyword and its name.
+    definitions: Vec<(Option<usize>, &'static str, String)>,
+}
+
+impl Anchors {
+    /// Collects the anchors of a document.
+    pub(super) fn of(root: &Value) -> Anchors {
+        let mut anchors = Anchors::default();
+        anchors.add(root, None, 1);
+        if anchors.by_name.is_empty() { Anchors::default() } else { anchors }
+    }
+
+    fn add(&mut self, value: &Value, index: Option<usize>, depth: usize) {
+        for anchor in ["$anchor", "$id"].into_iter().filter_map(|keyword| value[keyword].as_str()) {
+            self.by_name.entry(anchor.trim_start_matches('#').to_owned()).or_insert(index);
+        }
+        for keyword in ["$defs", "definitions"].into_iter().filter(|_| depth < MAX_DEPTH) {
+            let definitions = value[keyword].as_object().into_iter().flatten();
+            for (name, definition) in definitions.filter(|(name, _)| name.len() <= MAX_NAME) {
+                self.definitions.push((index, keyword, name.clone()));
+                self.add(definition, Some(self.definitions.len() - 1), depth + 1);
+            }
+        }
+    }
+
+    /// Returns the part of the document with this anchor.
+    pub(super) fn find<'a>(&self, root: &'a Value, anchor: &str) -> Option<&'a Value> {
+        self.part(root, *self.by_name.get(anchor)?)
+    }
+
+    fn part<'a>(&self, root: &'a Value, index: Option<usize>) -> Option<&'a Value> {
+        let Some(index) = index else { return Some(root) };
+        let (around, keyword, name) = self.definitions.get(index)?;
+        self.part(root, *around)?.get(*keyword)?.get(name)
+    }
+}
