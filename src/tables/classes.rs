@@ -8,6 +8,21 @@ use strandline_iceberg::schema::{Field, Ids, Plain, Type};
 
 /// How deep columns may contain each other. Each level takes three in the table's metadata, and parsers of JSON have limits.
 pub(super) const MAX_DEPTH: usize = 32;
+/// How many of these levels may be lists or maps. The time that DuckDB needs for a column doubles with each list.
+const MAX_LISTS: usize = 12;
+
+/// Returns how many lists and maps a new column may be within. A table that has more than [`MAX_LISTS`] keeps its own
+/// number, so that values stay in their columns.
+pub(super) fn most_lists(columns: &[Field]) -> usize {
+    fn lists(kind: &Type) -> usize {
+        match kind {
+            Type::Plain(_) => 0,
+            Type::Struct(fields) => fields.iter().map(|field| lists(&field.kind)).max().unwrap_or(0),
+            Type::List(inner) | Type::Map(_, inner) => 1 + lists(&inner.kind),
+        }
+    }
+    columns.iter().map(|column| lists(&column.kind)).fold(MAX_LISTS, usize::max)
+}
 
 /// A type that is no list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use strandline_arrow::json::raw::{self, Member};
 use strandline_iceberg::fields::{FieldColumns, Notes, Role, short_name};
 use strandline_iceberg::schema::{FIELD_ID, Field, Ids};
 
-use super::classes::{Class, JSON, Leaf, MAX_DEPTH};
+use super::classes::{Class, JSON, Leaf, MAX_DEPTH, most_lists};
 use super::fill::Columns;
 
 /// How many fields of the values get columns in any case, and how many of an object within them. Beyond that, only the
@@ -81,6 +81,8 @@ struct State {
     count: usize,
     stamp: u64,
     cells: usize,
+    /// How many more lists a new column may have within the object that grows.
+    lists_left: usize,
 }
 
 /// The columns of a table's values; see the module.
@@ -97,7 +99,8 @@ impl Router {
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
         let (ids, first_new) = (Ids { last: columns.ids }, columns.ids + 1);
-        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0 };
+        let lists_left = most_lists(&columns.schema.fields);
+        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
         let mut root = Object::of(&columns.schema.fields, notes, Some(&names), &mut state.count);
         root.finish(first_new);
         Router { root, state }
@@ -375,19 +378,21 @@ impl Slot {
         if self.write(value, class, depth, false, state, &mut Vec::new()).is_ok() {
             return;
         }
-        let first_new = state.first_new;
+        let (first_new, lists_left) = (state.first_new, state.lists_left);
         let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
             let wider = column.class.join(class)?;
             // In the table, the items of empty lists are strings.
             let is_same = wider == column.class || wider == Class { leaf: Leaf::Text, ..column.class };
-            let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH;
+            let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH && wider.lists <= lists_left;
             (is_same || is_new).then(|| column.class = wider).map(|()| index)
         });
-        let class =
-            if depth + class.lists + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH { JSON } else { class };
+        let is_deep = depth + class.lists + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH;
+        let class = if is_deep || class.lists > lists_left { JSON } else { class };
         if let Some(index) = wider.or_else(|| self.column_for(class, state)) {
             let column = &mut self.columns[index];
+            state.lists_left = lists_left.saturating_sub(column.class.lists);
             column.grow(value, column.class.lists, depth, state);
+            state.lists_left = lists_left;
         }
     }
 }

@@ -14,7 +14,7 @@ use strandline_arrow::schema_values::alone::{Group, by_schema};
 use strandline_arrow::{ScanError, json};
 use strandline_iceberg::schema::Ids;
 
-use super::classes::MAX_DEPTH;
+use super::classes::{MAX_DEPTH, most_lists};
 use super::fill::{Files, Uploads, Values};
 use super::folder::Result;
 use super::router::{Router, Stuck};
@@ -51,7 +51,8 @@ impl Writing<'_> {
                 self.objects(&objects, &mut bad)?;
             }
             Values::WithSchemas(schemas) => {
-                for group in by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH)? {
+                let lists = most_lists(&self.files.columns.schema.fields);
+                for group in by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists)? {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),
                         Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,

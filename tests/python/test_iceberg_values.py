@@ -97,6 +97,27 @@ def test_names_are_kept_apart_at_every_depth(new: New) -> None:
     assert rows(topic, [value], [value]) == [expected] * 2
 
 
+def test_more_than_twelve_lists_within_each_other_are_json(new: New) -> None:
+    def nested(lists: int, inner: Any) -> Any:
+        return nested(lists - 1, [inner]) if lists else inner
+
+    value = {"a": nested(12, 1), "b": nested(13, 1), "c": nested(11, {"d": [1], "e": [[1]]})}
+    [found] = rows(new(), [value])
+    assert (found["a"], json.loads(found["b_json"])) == (value["a"], value["b"])
+    assert found["c"] == nested(11, {"d": [1], "e_json": "[[1]]"})
+
+
+def test_more_than_twelve_lists_and_maps_of_a_schema_are_json(new: New) -> None:
+    topic, kind, value = new("value_schema_id_prefix"), {"type": "map", "values": "long"}, {"k": 1}
+    for _ in range(12):
+        kind, value = {"type": "array", "items": kind}, [value]
+    topic.send_avro(record("Row", a=kind), {"a": value})
+    found = rows(topic)[0]["a"]
+    for _ in range(12):
+        [found] = found
+    assert json.loads(found) == {"k": 1}
+
+
 def test_what_is_too_deep_is_json(new: New) -> None:
     deep: Any = 1
     for _ in range(200):

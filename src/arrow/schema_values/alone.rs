@@ -81,8 +81,8 @@ pub enum Group<'a> {
     Bad(u32, String),
 }
 
-/// Returns the values of a record batch, each in the columns of its own schema. No column is nested deeper than `depth`, and
-/// times have no coarser unit than microseconds.
+/// Returns the values of a record batch, each in the columns of its own schema. No column is nested deeper than `depth`, or
+/// has more than `lists` lists and maps within each other. Times have no coarser unit than microseconds.
 ///
 /// # Errors
 /// The registry does not answer.
@@ -90,6 +90,7 @@ pub fn by_schema<'a>(
     schemas: &Arc<ValueSchemas>,
     (values, headers): (&'a BinaryArray, &'a ListArray),
     depth: usize,
+    lists: usize,
 ) -> Result<Vec<Group<'a>>, ScanError> {
     let (mut groups, mut nulls) = (Vec::new(), Vec::new());
     let mut by_key: BTreeMap<SchemaKey, Vec<(u32, Framed<'a>)>> = BTreeMap::new();
@@ -125,7 +126,7 @@ pub fn by_schema<'a>(
             let fields = columns::columns(&schema, indexes, Form::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
             let row = if let Parsed::Json(_) = *schema { super::json::without_exact(&row) } else { row };
-            let DataType::Struct(fields) = for_table(&row, depth + 1, true) else { continue };
+            let DataType::Struct(fields) = for_table(&row, depth + 1, lists, true) else { continue };
             if let Some(mut how) = AsJson::of(&schema, Form::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut how {
                     preparer.set_for_table();
@@ -175,13 +176,14 @@ pub fn by_schema<'a>(
 /// How many bytes of cells are built at once.
 const PIECE: usize = 32 << 20;
 
-/// Returns a type that Iceberg and Parquet have too, within this many levels: the others become text.
-fn for_table(kind: &DataType, levels: usize, is_row: bool) -> DataType {
+/// Returns a type that Iceberg and Parquet have too, within this many levels and lists: the others become text.
+fn for_table(kind: &DataType, levels: usize, lists: usize, is_row: bool) -> DataType {
+    let own = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {
         DataType::Timestamp(TimeUnit::Millisecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Struct(fields) if !is_row && fields.iter().all(|field| field.data_type().is_null()) => DataType::Utf8,
         DataType::List(item) if item.data_type().is_null() => DataType::Utf8,
-        kind if kind.is_nested() && levels == 0 => DataType::Utf8,
-        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, false)),
+        kind if kind.is_nested() && levels == 0 || own > lists => DataType::Utf8,
+        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, lists - own, false)),
     }
 }
