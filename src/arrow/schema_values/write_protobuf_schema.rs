@@ -1,9 +1,11 @@
 //! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Fields};
 use strandline_registry::Parsed;
+use strandline_registry::protobuf::descriptor::json_name;
 use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
@@ -109,6 +111,8 @@ fn add_fields(
     earlier: &[&Message],
     added: &mut Added,
 ) -> Result<(), String> {
+    let mut in_json: HashMap<String, String> =
+        message.fields.iter().flat_map(|field| json_names(field).map(|name| (name, field.name.clone()))).collect();
     for (name, kind) in columns {
         if message.fields.iter().any(|field| field.name == *name) {
             continue;
@@ -117,6 +121,10 @@ fn add_fields(
         if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
             let problem = "a field of Protobuf has letters without accents, digits and underscores";
             return Err(format!("column {name:?}: {problem}: rename it"));
+        }
+        if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()) {
+            let problem = format!("field {other:?} has the same JSON name, {:?}", json_name(name));
+            return Err(format!("column {name:?}: {problem}, which Protobuf does not allow: rename the column"));
         }
         let (label, kind) = field_type(message, name, kind, added)?;
         let (label, options) = match (&added.syntax, label, &kind) {
@@ -139,6 +147,15 @@ fn add_fields(
         message.fields.push(Field { name, number, label, kind, oneof: None, doc, options });
     }
     Ok(())
+}
+
+/// Returns the default JSON name of a field, and that of its option `json_name`. protoc refuses a conflict with either.
+fn json_names(field: &Field) -> impl Iterator<Item = String> {
+    let own = field.options.iter().filter_map(|option| match &option.value {
+        Constant::Text(text) if option.name == "json_name" => Some(String::from_utf8_lossy(text).into_owned()),
+        _ => None,
+    });
+    own.chain([json_name(&field.name)])
 }
 
 /// Returns the label and type of a new field. The type of a struct is added to the message.
