@@ -77,6 +77,8 @@ enum Write {
     Group(Vec<Put>),
     Wrapper(Scalar),
     Message(Vec<Put>),
+    /// A message without fields from `true`, as a scan returns it; with whether it is a group.
+    Empty(bool),
 }
 
 impl ProtobufRecipe {
@@ -186,6 +188,7 @@ fn compile_message(
             || !matches!(shape, Shape::Map(_)) && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
         let write = match compile(schema, kind, scope, values)? {
             Some(Write::Message(puts)) if is_group => Write::Group(puts),
+            Some(Write::Empty(_)) => Write::Empty(is_group),
             Some(Write::Time(..) | Write::Wrapper(_)) if is_group => return Err(misfit()),
             Some(write) => write,
             // Nothing is written for nulls.
@@ -228,6 +231,7 @@ fn compile(schema: &ProtoSchema, kind: &FieldType, scope: &str, column: &DataTyp
             (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
             (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
             (Some(Special::Wrapper(scalar)), _) => fits(scalar, &column).then_some(Write::Wrapper(scalar)),
+            (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(false)),
             (None, Struct(fields)) => Some(Write::Message(compile_message(schema, name, message, &named(fields))?)),
             _ => None,
         },
@@ -308,7 +312,8 @@ fn wire_type(write: &Write) -> u64 {
         Write::Scalar(Scalar::String | Scalar::Bytes) | Write::Time(..) | Write::Wrapper(_) | Write::Message(_) => {
             BYTES
         }
-        Write::Group(_) => GROUP,
+        Write::Empty(false) => BYTES,
+        Write::Group(_) | Write::Empty(true) => GROUP,
         Write::Scalar(_) | Write::Enum(_) => 0,
     }
 }
@@ -316,7 +321,7 @@ fn wire_type(write: &Write) -> u64 {
 fn field(number: u32, write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
     put_varint(out, u64::from(number) << 3 | wire_type(write));
     value(write, column, row, out)?;
-    if let Write::Group(_) = write {
+    if wire_type(write) == GROUP {
         put_varint(out, u64::from(number) << 3 | (GROUP + 1));
     }
     Ok(())
@@ -332,6 +337,11 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
         Write::Scalar(Scalar::String | Scalar::Bytes) => run(bytes(column, row)),
         Write::Scalar(scalar) => number(*scalar, column, row, out)?,
         Write::Group(puts) => message(puts, column.as_struct().columns(), row, out)?,
+        Write::Empty(_) if !column.as_boolean().value(row) => {
+            return Err("it is false: a message without fields must be true, or null if it is missing".to_owned());
+        }
+        Write::Empty(false) => run(&[]),
+        Write::Empty(true) => {}
         Write::Enum(constants) => {
             let text = column.as_string::<i64>().value(row);
             let known = constants.iter().find(|(name, _)| name == text);
