@@ -19,15 +19,17 @@
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
 use strandline_client::ClientError;
-use strandline_registry::avro::{AvroSchema, Name};
+use strandline_registry::avro::{AvroSchema, Kind, Name};
 use strandline_registry::client::{Latest, RegistryClient};
 use strandline_registry::difference::Roles;
 use strandline_registry::framing::put_prefix;
 use strandline_registry::{Definition, Parsed, SchemaType};
 
+use super::avro_types::branches;
+use super::decoded::VALUE;
 use super::write_avro::{Cell, Compiler, Misfit, Write};
 use super::write_cells::{bytes, is_null, widest};
-use super::write_schema::{changed, made};
+use super::write_schema::{changed, made, widened};
 use super::{WritesRows, check_registers};
 use crate::SendError;
 
@@ -60,6 +62,10 @@ impl AvroRecipe {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let latest = registry.latest_version(&subject).await?;
         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
+        // A scan has values that are no records in the column `value`.
+        let is_single = |latest: &Latest| matches!(&*latest.parsed, Parsed::Avro(schema) if is_single(schema));
+        let alone =
+            alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
         let kind = match (&fields[..], alone) {
             ([field], true) => field.data_type().clone(),
             _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
@@ -70,7 +76,7 @@ impl AvroRecipe {
         };
         let invalid =
             |problem: String| SendError::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
-        let new = |name: &Name| made(&fields, name, alone).map(|schema| schema.to_string()).map_err(SendError::Invalid);
+        let new = |name: &Name| made(&fields, name, alone).map_err(SendError::Invalid);
         let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Avro(schema))) => {
                 let mut compiler = Compiler::new(schema);
@@ -78,14 +84,14 @@ impl AvroRecipe {
                     Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
-                        let replaces =
-                            compiler.changes.iter().find(|change| !change.is_new).map(|it| it.reason.clone());
-                        (changed(schema, &compiler.changes).map_err(invalid)?, replaces)
+                        changed(schema, &compiler.changes).map_err(invalid)?
                     }
                     Err(Misfit::Type(reason)) => {
                         check_registers(registry, &subject, &reason)?;
                         let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
-                        (new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?, Some(reason))
+                        let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
+                        let wider = alone.then(|| widened(schema, own.clone())).flatten();
+                        wider.map_or_else(|| (own.to_string(), Some(reason)), |text| (text, None))
                     }
                     Err(Misfit::Field(reason)) => return Err(invalid(reason)),
                 };
@@ -93,8 +99,8 @@ impl AvroRecipe {
             }
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
-                let schema =
-                    AvroSchema::parse(&new(&Name::new(&record_name(topic), ""))?, &[]).map_err(SendError::Invalid)?;
+                let text = new(&Name::new(&record_name(topic), ""))?.to_string();
+                let schema = AvroSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
                 (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
             }
         };
@@ -107,6 +113,12 @@ impl AvroRecipe {
         }
         Ok(recipe(registry.register(&subject, &definition).await?, write))
     }
+}
+
+/// Returns whether a schema has at most one type beside null, and that is no record.
+fn is_single(schema: &AvroSchema) -> bool {
+    let all = || branches(schema, schema.root());
+    all().count() <= 1 && all().all(|id| !matches!(schema.kind(id), Kind::Record(_)))
 }
 
 /// Returns the version after `latest`. `replaces` is the reason if a field gets another type in it.

@@ -10,11 +10,12 @@ use strandline_registry::document::Document;
 use super::types::flat;
 use super::write_avro::Change;
 
-/// Returns the text of a schema with these changes. Everything else stays as it is.
-pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String, String> {
+/// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
+/// another one, the reason is returned too.
+pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String, Option<String>), String> {
     let text = schema.text();
     let mut value = Document::parse(text.as_bytes())?.root().clone();
-    let taken = &mut HashSet::new();
+    let (taken, mut replaces) = (&mut HashSet::new(), None);
     for Change { record, column, is_new, reason } in changes {
         let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
@@ -26,12 +27,38 @@ pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<String,
         let new = made_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new),
-            Some(field) if !is_new => (field["type"], field["default"]) = (new["type"].clone(), Value::Null),
+            Some(field) if !is_new => {
+                if !widen_null(&mut field["type"], &new["type"]) {
+                    (field["type"], field["default"]) = (new["type"].clone(), Value::Null);
+                    replaces.get_or_insert_with(|| reason.clone());
+                }
+            }
             // Two columns have this record as their type.
             Some(_) => {}
         }
     }
-    Ok(value.to_string())
+    Ok((value.to_string(), replaces))
+}
+
+/// Returns the text of a schema whose values are no records, if its type null can be widened to the type in `new`.
+pub(super) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
+    let mut value = Document::parse(schema.text().as_bytes()).ok()?.root().clone();
+    widen_null(&mut value, &or_null(new)).then(|| value.to_string())
+}
+
+/// Replaces the type null, also as that of items or of a map's values, by the union with null that `new` has at the same
+/// place. Returns whether there is one.
+fn widen_null(known: &mut Value, new: &Value) -> bool {
+    if *known == "null" || known["type"] == "null" || *known == json!(["null"]) {
+        *known = new.clone();
+        return true;
+    }
+    let Some(key) = ["items", "values"].into_iter().find(|key| !new[1][*key].is_null()) else { return false };
+    let same = match known {
+        Value::Array(branches) => branches.iter_mut().find(|branch| branch["type"] == new[1]["type"]),
+        known => Some(known),
+    };
+    same.and_then(|same| same.get_mut(key)).is_some_and(|inner| widen_null(inner, &new[1][key]))
 }
 
 /// Returns the definition of a record in the JSON of a schema.
