@@ -5,7 +5,7 @@
 //! would write its error message instead of the time. With a schema, an infinite number is an error too. [`encoders`] has
 //! the other types that arrow-json cannot write.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -18,10 +18,10 @@ use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_json::{EncoderFactory, EncoderOptions};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, TimeUnit};
 use strandline_client::ClientError;
-use strandline_registry::Parsed;
 
 use super::encoders::{self, Failed};
-use super::schema_values::write_json::Checker;
+use super::schema_values::json_marks;
+use super::schema_values::write_json::{Checker, Framing};
 
 /// How to create a JSON object.
 #[derive(Debug)]
@@ -33,10 +33,10 @@ pub(super) struct ObjectRecipe {
     lead: Vec<Vec<u8>>,
     /// The text after the last field.
     end: &'static [u8],
-    /// The id of the schema in front of each object.
-    prefix: Vec<u8>,
-    /// The schema against which each row is checked, if some may be invalid.
-    checked: Option<Arc<Parsed>>,
+    /// The schema of the values, if they have one.
+    framing: Option<Framing>,
+    /// The warning about the first row that may be meant otherwise than it was written.
+    pub(super) warning: OnceLock<String>,
     options: EncoderOptions,
     /// The encoders store here why a row cannot be written.
     failed: Failed,
@@ -56,8 +56,8 @@ impl ObjectRecipe {
             fields: Vec::new(),
             lead: Vec::new(),
             end,
-            prefix: Vec::new(),
-            checked: None,
+            framing: None,
+            warning: OnceLock::new(),
             options,
             failed,
         };
@@ -82,15 +82,16 @@ impl ObjectRecipe {
         (self.options, self.failed) = options(NotFinite::Words);
     }
 
-    /// Returns the same recipe with the id of a schema in front. If `alone` is set, the value of the only column is written
-    /// instead of an object.
-    pub(super) fn with_schema(mut self, prefix: Vec<u8>, checked: Option<Arc<Parsed>>, alone: bool) -> ObjectRecipe {
-        (self.prefix, self.checked) = (prefix, checked);
+    /// Returns the same recipe with the id of a schema in front.
+    pub(super) fn with_schema(mut self, framing: Framing) -> ObjectRecipe {
         (self.options, self.failed) = options(NotFinite::RefusesInfinity);
-        if alone {
+        if framing.top.is_alone() {
             self.lead.iter_mut().for_each(Vec::clear);
             self.end = b"";
         }
+        self.warning =
+            self.fields.iter().find_map(|it| json_marks::warning(it)).map(OnceLock::from).unwrap_or_default();
+        self.framing = Some(framing);
         self
     }
 }
@@ -268,7 +269,8 @@ impl<'a> Objects<'a> {
     pub(super) fn new(recipe: &'a ObjectRecipe, columns: &'a [ArrayRef]) -> Result<Objects<'a>, ArrowError> {
         let fields = recipe.fields.iter().zip(columns);
         let fields = fields.map(|(field, column)| make_encoder(field, column, &recipe.options));
-        let checker = recipe.checked.as_deref().and_then(Checker::new).map(Box::new);
+        let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
+        let checker = recipe.framing.as_ref().and_then(|framing| Checker::new(framing, &own)).map(Box::new);
         Ok(Objects { recipe, fields: fields.collect::<Result<_, _>>()?, checker, buffer: Vec::new() })
     }
 
@@ -278,7 +280,8 @@ impl<'a> Objects<'a> {
     /// The reason why it cannot be written.
     pub(super) fn write(&mut self, row: usize) -> Result<&[u8], ClientError> {
         self.buffer.clear();
-        self.buffer.extend_from_slice(&self.recipe.prefix);
+        let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
+        self.buffer.extend_from_slice(prefix);
         for (field, lead) in self.fields.iter_mut().zip(&self.recipe.lead) {
             self.buffer.extend_from_slice(lead);
             match field.is_null(row) {
@@ -288,7 +291,7 @@ impl<'a> Objects<'a> {
         }
         self.buffer.extend_from_slice(self.recipe.end);
         let invalid = || {
-            let problem = self.checker.as_mut()?.check(&mut self.buffer, self.recipe.prefix.len()).err()?;
+            let problem = self.checker.as_mut()?.check(&mut self.buffer, prefix.len(), &self.recipe.warning).err()?;
             Some(format!("the row is not valid under the JSON Schema: {problem}"))
         };
         match self.recipe.failed.take().or_else(invalid) {

@@ -240,8 +240,8 @@ impl TablePlan {
             SchemaType::Json => {
                 let json = json_recipe("value", &columns)?;
                 let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-                let (prefix, checked) = write_json::prefix(registry, topic, &fields, alone).await?;
-                Recipe::Object(Box::new(json.with_schema(prefix, checked, alone)))
+                let framing = write_json::framing(registry, topic, &fields, alone).await?;
+                Recipe::Object(Box::new(json.with_schema(framing)))
             }
             SchemaType::Protobuf => {
                 Recipe::Schema(Box::new(ProtobufRecipe::register(registry, source, &columns).await?))

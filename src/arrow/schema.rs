@@ -21,6 +21,7 @@ use super::ScanError;
 use super::json::settled;
 pub use super::modes::{Binary, Inferred};
 use super::schema_values::catalog::ValueSchemas;
+use super::schema_values::json_marks;
 use super::schema_values::types::laid_out;
 
 /// The content of a column of a scan.
@@ -354,7 +355,13 @@ impl Shape {
                 Column::Tombstone => (DataType::Boolean, false),
                 Column::Error => (DataType::Struct(error_fields()), true),
             };
-            Field::new(name, data_type, nullable)
+            let of_value = if let Column::Field(index) = column {
+                self.json.as_ref().and_then(|json| json.fields().get(*index))
+            } else {
+                None
+            };
+            let metadata = of_value.map(|field| json_marks::metadata(field)).unwrap_or_default();
+            Field::new(name, data_type, nullable).with_metadata(metadata)
         });
         Arc::new(Schema::new(fields.collect::<Fields>()))
     }

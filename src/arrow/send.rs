@@ -16,7 +16,7 @@ use strandline_common::ids::Timestamp;
 
 use super::SendError;
 use super::encode::Rows;
-use super::plan::TablePlan;
+use super::plan::{Recipe, TablePlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
 const SLICE: usize = 8192;
@@ -82,6 +82,11 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     /// Returns the oldest timestamp in the table's column of timestamps, among the rows so far.
     pub fn oldest(&self) -> Option<Timestamp> {
         self.oldest
+    }
+
+    /// Returns a warning if a row so far may be meant otherwise than it was written.
+    pub fn warning(&self) -> Option<String> {
+        if let Recipe::Object(value) = &self.plan.value { value.warning.get().cloned() } else { None }
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned

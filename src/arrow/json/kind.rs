@@ -17,6 +17,7 @@
 //! records, and to an object that is really a map: its names are data, such as ids of users. It has many of them, and few
 //! in each record. If a name occurs twice in an object, only its last value counts, as for most JSON parsers.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -97,7 +98,10 @@ impl FieldKinds {
             _ if self.list.len() < INDEXED => self.list.iter().position(|field| field.name == name),
             _ => self.by_name.get(name).copied(),
         };
-        known.unwrap_or_else(|| self.add(name))
+        known.unwrap_or_else(|| match text::column_name(name) {
+            Cow::Owned(name) => self.index(&name, guess),
+            Cow::Borrowed(name) => self.add(name),
+        })
     }
 
     fn add(&mut self, name: &str) -> usize {
@@ -208,6 +212,27 @@ impl Kind {
     pub(super) fn struct_fields(&self) -> Fields {
         let fields = self.fields.iter().flat_map(|fields| &fields.list);
         fields.map(|field| Field::new(&field.name, field.kind.data_type(), true)).collect()
+    }
+
+    /// Returns the kinds of the fields of an object, with their names.
+    pub(super) fn named_kinds(&self) -> impl Iterator<Item = (&str, &Kind)> {
+        self.fields.iter().flat_map(|fields| &fields.list).map(|field| (field.name.as_str(), &field.kind))
+    }
+
+    /// Returns whether values other than strings become text, at any depth where the type `declared` has no type.
+    pub(super) fn has_others_as_text(&self, declared: &DataType) -> bool {
+        let item = |declared: &DataType| self.item.as_ref().is_some_and(|item| item.has_others_as_text(declared));
+        match declared {
+            DataType::Struct(fields) => {
+                let known: HashMap<&str, _> = fields.iter().map(|it| (it.name().as_str(), it.data_type())).collect();
+                self.named_kinds()
+                    .any(|(name, kind)| kind.has_others_as_text(known.get(name).copied().unwrap_or(&DataType::Null)))
+            }
+            DataType::List(inner) => item(inner.data_type()),
+            DataType::Null if self.data_type() == DataType::Utf8 => self.seen != TEXT,
+            DataType::Null => item(declared) || self.named_kinds().any(|(_, kind)| kind.has_others_as_text(declared)),
+            _ => false,
+        }
     }
 
     /// Returns whether the objects are maps.

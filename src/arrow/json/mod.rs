@@ -26,13 +26,13 @@ mod text;
 mod tokens;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow_array::{Array, ArrayRef, RecordBatch, new_null_array};
 use arrow_json::ReaderBuilder;
 use arrow_json::reader::Decoder;
-use arrow_schema::{ArrowError, Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
 use arrow_select::concat::concat;
 use parking_lot::Mutex;
 
@@ -44,6 +44,7 @@ use self::notes::Notes;
 pub(super) use self::notes::{Misfit, count};
 pub(super) use self::number::{is_integer, is_number};
 use self::plain::Plain;
+pub(super) use self::text::column_name;
 pub use self::text::data;
 use super::modes::Inferred;
 
@@ -124,6 +125,17 @@ impl Inference {
     pub(super) fn push(&mut self, value: &[u8]) {
         self.builder.push(Some(value));
         self.builder.forget();
+    }
+
+    /// Returns the fields in which values other than strings become text, because `declared` has no type for them.
+    pub(super) fn others_as_text(&mut self, declared: &Fields) -> HashSet<String> {
+        self.builder.decode();
+        let known: HashMap<&str, _> = declared.iter().map(|it| (it.name().as_str(), it.data_type())).collect();
+        let all = self.kind.lock();
+        let found = all
+            .named_kinds()
+            .filter(|(name, kind)| kind.has_others_as_text(known.get(name).copied().unwrap_or(&DataType::Null)));
+        found.map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Returns the schema of all values; a field that is always null has the type null.

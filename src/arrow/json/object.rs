@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::kind::{Kind, after};
 use super::notes::{self, Notes};
+use super::text::column_name;
 
 /// The number of fields from which their names are looked up in a hash table.
 const MANY: usize = 16;
@@ -65,6 +66,11 @@ impl Objects {
             _ => self.fields.iter().position(|field| field.name() == name),
         }
     }
+
+    /// Returns the column of a field whose name no column can have.
+    fn find_renamed(&self, name: &str) -> Option<usize> {
+        name.contains('\0').then(|| self.find(&column_name(name), 0)).flatten()
+    }
 }
 
 impl ArrayDecoder for Objects {
@@ -92,7 +98,7 @@ impl ArrayDecoder for Objects {
             while next < end {
                 let TapeElement::String(name) = tape.get(next) else { return Err(tape.error(next, "field name")) };
                 let name = tape.get_string(name);
-                match self.find(name, guess) {
+                match self.find(name, guess).or_else(|| self.find_renamed(name)) {
                     Some(index) => {
                         places[index * rows + row] = next + 1;
                         guess = index + 1;

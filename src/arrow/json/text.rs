@@ -24,6 +24,12 @@ pub fn data(value: &[u8]) -> &[u8] {
     }
 }
 
+/// Returns the name of the column for a field. Arrow's C interface ends a name at U+0000, so that becomes its symbol, U+2400.
+#[inline]
+pub(crate) fn column_name(name: &str) -> Cow<'_, str> {
+    if name.contains('\0') { name.replace('\0', "\u{2400}").into() } else { name.into() }
+}
+
 /// Returns a value in a form that the parser accepts:
 ///
 /// | programs write | the parser gets |

@@ -4,12 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use arrow_buffer::i256;
-use arrow_schema::{DataType, Fields as Columns};
+use arrow_schema::{DataType, Field, Fields as Columns};
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use super::avro_types::{BRANCH, branch_names, branches};
 use super::cells::{Cells, Store};
 use super::decoded::{Decoded, MISFIT, VALUE};
+use super::json_marks::Mark;
 use super::logical::Logical;
 use super::types::{by_name, per_second, range_of};
 
@@ -91,9 +92,10 @@ impl<'a> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
     }
 
-    /// Returns the column of a record's field: a column with a note in its metadata holds something else.
+    /// Returns the column of a record's field: a column with another note than a mark in its metadata holds something else.
     pub(super) fn field(&self, name: &str) -> Option<usize> {
-        self.by_name.get(name).copied().filter(|index| self.fields[*index].metadata().is_empty())
+        let is_plain = |column: &Field| column.metadata().is_empty() || Mark::of(column).is_some();
+        self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))
     }
 
     /// Returns the columns that are not among `used`.

@@ -147,7 +147,7 @@ impl Connect {
         let Connect::Struct(fields) = self else { return Fields::empty() };
         let mut names = std::collections::HashSet::new();
         let fields = fields.iter().filter(|(name, _)| names.insert(name));
-        fields.filter_map(|(name, kind)| Some(field(name, kind.column()?))).collect()
+        fields.filter_map(|(name, kind)| Some(field(&crate::json::column_name(name), kind.column()?))).collect()
     }
 
     fn column(&self) -> Option<DataType> {

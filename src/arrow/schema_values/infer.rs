@@ -18,6 +18,7 @@ use super::catalog::{Form, ValueSchemas};
 use super::columns::{avro_columns, columns};
 use super::connect::Changes;
 use super::decoded::{KEY, VALUE};
+use super::json_marks::Marks;
 use super::plan::AsJson;
 use super::types::{join_fields, joined_fields, retyped, widened, wider, with_children};
 use super::{SchemaBuilder, debezium, json};
@@ -43,6 +44,7 @@ struct Seen<'a> {
     /// The fields of values in JSON.
     objects: Inference,
     changes: Changes,
+    marks: Marks,
     /// The fields that schemas beside the payloads of changes declare; `None` if there was no change in JSON.
     declared: Option<Fields>,
     /// Why a record has no schema.
@@ -76,6 +78,9 @@ impl Seen<'_> {
                     messages.insert(indexes.to_vec(), (schema.clone(), AsJson::of(schema, form, indexes)));
                 }
                 let Some((_, Some(how))) = messages.get(indexes) else { return Ok(()) };
+                if matches!(how, AsJson::Value(preparer) if preparer.spreads()) {
+                    self.marks.see(framed.data);
+                }
                 match how {
                     // Only the fields that the schema lacks count here, and those of an object need no preparation.
                     AsJson::Value(preparer) if preparer.keeps_plain() && framed.data.starts_with(b"{") => {
@@ -171,7 +176,8 @@ impl Scan {
         let form = schemas.form();
         schemas.set_topic(self.topic());
         let (objects, changes) = (Inference::new(std::iter::empty()), Changes::default());
-        let mut seen = Seen { schemas, found: BTreeMap::new(), objects, changes, declared: None, other: None };
+        let (found, marks) = (BTreeMap::new(), Marks::default());
+        let mut seen = Seen { schemas, found, objects, changes, marks, declared: None, other: None };
         let (mut sample, mut size) = (Vec::new(), 0);
         match rows {
             None => self.look(form, &mut |data, header| seen.add(data, header))?,
@@ -195,6 +201,7 @@ impl Scan {
         if let Some(key) = seen.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
             schemas.get(key)?;
         }
+        seen.marks.untyped = seen.objects.others_as_text(&declared.clone().unwrap_or_default());
         let observed = seen.objects.finish().map_err(ScanError::Invalid)?.fields;
         let fields = match declared.map(|declared| json::with_observed(&declared, &observed)) {
             Some(row) if form == Form::Debezium => debezium::with_own(&row),
@@ -210,7 +217,16 @@ impl Scan {
             None => self.look(form, look),
             Some(_) => sample.iter().try_for_each(|(data, header)| look(data, header.as_deref())),
         })?;
-        Ok(Schema::new(fields))
+        let all = seen
+            .found
+            .values()
+            .filter_map(|(schema, _)| schema.as_deref())
+            .chain(latest.as_ref().map(|it| &*it.parsed));
+        let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
+        Ok(Schema::new(match of_json.filter(|_| form == Form::Value) {
+            Some(of_json) => seen.marks.put(&fields, &of_json),
+            None => fields,
+        }))
     }
 
     /// Returns the type of the column of keys, from about `rows` records, or from all if it is `None`; null if no record

@@ -18,7 +18,7 @@ use super::decoded::VALUE;
 use super::types::{
     Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
 };
-use crate::json::settled;
+use crate::json::{column_name, settled};
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
 pub(super) const EXACT: &str = "strandline.type";
@@ -265,7 +265,7 @@ fn properties(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> Opti
     let properties = node.value.get("properties")?.as_object().filter(|properties| !properties.is_empty())?;
     let fields = properties.iter().map(|(name, value)| {
         let kind = kind_of(schema, Node { value, ..node }, around);
-        field(name, kind)
+        field(&column_name(name), kind)
     });
     Some(joined_fields(&Fields::empty(), &fields.collect()))
 }

@@ -16,7 +16,7 @@ use strandline_registry::json::validate::Validator;
 
 use super::decoded::VALUE;
 use super::json::{STRING, described, is_untyped};
-use crate::json::raw;
+use crate::json::{column_name, raw};
 
 /// What a schema has at one place.
 #[derive(Debug)]
@@ -118,6 +118,11 @@ impl Preparer {
         !self.quotes && self.alone.is_none()
     }
 
+    /// Returns whether the fields of an object are the columns.
+    pub(super) fn spreads(&self) -> bool {
+        self.alone.is_none()
+    }
+
     /// Returns whether the struct with this name may have other values than objects.
     pub(super) fn is_untyped(&self, name: &str) -> bool {
         self.untyped.contains(name)
@@ -171,7 +176,7 @@ impl Preparer {
             }
             (Expected::Object(fields, _), _) if !fields.is_empty() => {
                 for (name, value) in raw::members(value).unwrap_or_default() {
-                    self.visit(fields.get(&*name).unwrap_or(&Expected::Typed), value, needs);
+                    self.visit(fields.get(&*column_name(&name)).unwrap_or(&Expected::Typed), value, needs);
                 }
             }
             (Expected::Map(inner), _) => {

@@ -10,7 +10,7 @@
 //! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
 //! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
 //! | `avro`, `protobuf`, `protobuf_fields`, `budget` | from values to cells, and what a value may cost |
-//! | `json_values`, `json_bytes` | strings and values of any type under a JSON Schema |
+//! | `json_values`, `json_bytes`, `json_marks` | strings and values of any type under a JSON Schema |
 //! | `json_text`, `avro_json`, `protobuf_json`, `texts` | values as JSON |
 //! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
 //! | `cells` | the columns while they grow |
@@ -35,6 +35,7 @@ mod decoded;
 mod infer;
 mod json;
 mod json_bytes;
+pub(super) mod json_marks;
 mod json_text;
 mod json_values;
 mod logical;
@@ -51,6 +52,7 @@ pub(super) mod write;
 mod write_avro;
 mod write_cells;
 pub(super) mod write_json;
+pub(super) mod write_json_scanned;
 pub(super) mod write_protobuf;
 mod write_protobuf_message;
 mod write_protobuf_schema;

@@ -14,10 +14,11 @@
 //! under it, each row is then checked, and a null that it does not allow is left out. Otherwise a new version is the latest
 //! one with the properties that it lacks.
 //!
-//! A column of text may have the JSON of an object without named properties, as a scan returns it.
+//! A property of the type null, which a column without values has made, gets the type of a later column in a new version.
+//! A column of text may have JSON, as a scan returns it: see [`super::write_json_scanned`].
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Map, Value, json};
@@ -30,33 +31,51 @@ use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
 use super::check_registers;
+use super::decoded::VALUE;
 use super::json::{self, EXACT, exact_name};
 use super::json_values::is_json;
 use super::types::flat;
 use super::write::record_name;
+use super::write_json_scanned::{Restorer, Top, declares_value};
 use crate::SendError;
 use crate::encoders::JSON;
 use crate::json::raw;
 
 /// How many parts of a schema are looked at for one value, by references and choices.
-const MOST_PARTS: usize = 1000;
+pub(super) const MOST_PARTS: usize = 1000;
 
-/// Returns what is in front of each value: the id of a schema that these columns fit, which is registered if there is none.
-/// A single column that is no field of an object is given as `alone`. The schema is returned too if rows must be checked.
+/// How rows become values with a JSON Schema.
+#[derive(Debug)]
+pub(crate) struct Framing {
+    /// What is in front of each value.
+    pub(crate) prefix: Vec<u8>,
+    /// The schema, if rows must be checked or changed.
+    pub(crate) checked: Option<Arc<Parsed>>,
+    pub(crate) top: Top,
+}
+
+/// Returns the framing with the id of a schema that these columns fit, which is registered if there is none.
+/// A single column that is no field of an object is given as `alone`.
 ///
 /// # Errors
 /// [`SendError::Registry`]; [`SendError::Invalid`] if no schema fits and none may be registered.
-pub(crate) async fn prefix(
+pub(crate) async fn framing(
     registry: &RegistryClient,
     topic: &str,
     columns: &[&Field],
     alone: bool,
-) -> Result<(Vec<u8>, Option<Arc<Parsed>>), SendError> {
+) -> Result<Framing, SendError> {
     let settings = registry.settings();
     let title = record_name(topic);
     let subject = settings.subjects.subject(topic, &title);
-    let made = match (columns, alone) {
-        ([column], true) => value_schema(column),
+    let latest = registry.latest_version(&subject).await?;
+    let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
+    let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
+    let made = match columns {
+        [column] if top.is_alone() => value_schema(column),
+        _ if top == Top::Either && !known.is_some_and(declares_value) => {
+            object(columns.iter().copied().filter(|column| column.name() != VALUE))
+        }
         _ => object(columns.iter().copied()),
     };
     let mut made = made.as_object().cloned().unwrap_or_default();
@@ -68,18 +87,27 @@ pub(crate) async fn prefix(
     let done = |id: i32, reader: Arc<Parsed>| {
         let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
         put_prefix(&mut prefix, id, None);
-        let has_conditions = matches!(&*reader, Parsed::Json(reader) if reader.has_conditions());
-        (prefix, Some(reader).filter(|reader| has_conditions || !reader.differences(&schema, roles, false).is_empty()))
+        let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
+        let is_checked = matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
+            || !reader.differences(&schema, roles, false).is_empty();
+        Framing { prefix, checked: is_checked.then_some(reader), top }
     };
-    let latest = registry.latest_version(&subject).await?;
     let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
-    if let Some((latest, Parsed::Json(known))) = latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+    if let Some((latest, known)) = latest.as_ref().zip(known) {
+        // No row is meant as an object, so no property needs a column.
+        if top == Top::Either && columns.len() == 1 {
+            return Ok(done(latest.id, latest.parsed.clone()));
+        }
         let mut changes = Vec::new();
         misfit = "its values have another type".to_owned();
         if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
+            // Rows with only nulls fit the type null as it is.
+            changes.retain(|(_, name, _)| name.is_some() || settings.registers);
             let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
-            misfit = format!("it does not allow the property {name:?} with the type of its column");
+            if let Some(name) = name {
+                misfit = format!("it does not allow the property {name:?} with the type of its column");
+            }
             next = latest.changed(known.edited(&edits(changes))).map_err(invalid)?;
         }
     }
@@ -95,12 +123,19 @@ pub(crate) async fn has_unprefixed(registry: &RegistryClient, topic: &str, name:
     Ok(columns.find(name).is_some() && columns.find(&format!("value.{name}")).is_none())
 }
 
-/// A property that an object of the schema needs: that object, and the property's name and schema.
-type Change<'a> = (&'a Value, String, Value);
+/// A property that an object of the schema needs: that object, and the property's name and schema. Without a name, it is
+/// a schema of the type null, and the keywords that widen it.
+type Change<'a> = (&'a Value, Option<String>, Value);
 
 fn edits(changes: Vec<Change<'_>>) -> Edits {
     let mut edits = Edits::new();
     for (object, name, property) in changes {
+        let Some(name) = name else {
+            let own = edits.entry(address(object)).or_default();
+            own.insert("type".to_owned(), json!(["null", "boolean", "number", "string", "array", "object"]));
+            own.extend(property.as_object().cloned().unwrap_or_default());
+            continue;
+        };
         if object["properties"].is_object() {
             edits.entry(address(&object["properties"])).or_default().insert(name, property);
         } else {
@@ -117,7 +152,7 @@ fn is_nested(parts: &[Node<'_>]) -> bool {
 }
 
 /// Returns a part of a schema with those that its references and choices lead to.
-fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
+pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
     let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
     while let Some(node) = found.get(at).copied().filter(|_| found.len() < MOST_PARTS) {
         let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
@@ -135,7 +170,7 @@ fn inner<'a>(parts: &[Node<'a>], get: impl Fn(&'a Value) -> &'a Value) -> Option
 }
 
 /// Returns the types that a schema names; an integer is a number.
-fn types(schema: &Value) -> impl Iterator<Item = &str> {
+pub(super) fn types(schema: &Value) -> impl Iterator<Item = &str> {
     let names = schema["type"].as_array().into_iter().flatten().chain([&schema["type"]]).filter_map(Value::as_str);
     names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
 }
@@ -181,11 +216,16 @@ fn compare<'a>(
     made: &Value,
     changes: &mut Vec<Change<'a>>,
 ) -> Result<bool, String> {
+    let is_null = |schema: &Value| schema["type"] == "null" || schema["type"] == json!(["null"]);
+    if is_null(node.value) && !is_null(made) && node.document == 0 {
+        changes.push((node.value, None, made.clone()));
+        return Ok(true);
+    }
     let parts = parts(schema, node);
     let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
     if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
         let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
-        return Ok(is_text && is_nested(&parts) && json::is_json_text(schema, node));
+        return Ok(is_text && json::is_json_text(schema, node));
     }
     if types(made).eq(["string"]) {
         check_strings(&parts, made)?;
@@ -193,7 +233,9 @@ fn compare<'a>(
     let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
     if let Some(values) = values.filter(|_| made["additionalProperties"].is_object()) {
         // Each row is checked for the types of its values.
-        compare(schema, values, &made["additionalProperties"], &mut Vec::new())?;
+        let mut own = Vec::new();
+        compare(schema, values, &made["additionalProperties"], &mut own)?;
+        changes.extend(own.into_iter().filter(|(_, name, _)| name.is_none()));
     }
     if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
         return compare(schema, items, &made["items"], changes);
@@ -221,7 +263,7 @@ fn compare<'a>(
         };
         match (fits, object.document) {
             (true, _) => {}
-            (false, 0) => changes.push((object.value, name.clone(), column.clone())),
+            (false, 0) => changes.push((object.value, Some(name.clone()), column.clone())),
             (false, _) => return Err(format!("property {name:?} is needed in a referenced schema: change that one")),
         }
     }
@@ -232,21 +274,36 @@ fn compare<'a>(
 pub(crate) struct Checker<'a> {
     schema: &'a JsonSchema,
     validator: Validator<'a>,
+    restorer: Option<Restorer<'a>>,
 }
 
 impl<'a> Checker<'a> {
-    pub(crate) fn new(schema: &'a Parsed) -> Option<Checker<'a>> {
-        let Parsed::Json(schema) = schema else { return None };
-        Some(Checker { schema, validator: Validator::new(schema) })
+    /// Creates it for these columns; `None` if their rows need no check.
+    pub(crate) fn new(framing: &'a Framing, columns: &[&Field]) -> Option<Checker<'a>> {
+        let Parsed::Json(schema) = framing.checked.as_deref()? else { return None };
+        Some(Checker {
+            schema,
+            validator: Validator::new(schema),
+            restorer: Restorer::new(schema, columns, framing.top),
+        })
     }
 
     /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow, and the quotes
-    /// around objects and lists where it allows no string.
+    /// around JSON. The first text that may be meant otherwise sets `warning`.
     ///
     /// # Errors
     /// The condition that it breaks.
-    pub(crate) fn check(&mut self, buffer: &mut Vec<u8>, start: usize) -> Result<(), String> {
+    pub(crate) fn check(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        start: usize,
+        warning: &OnceLock<String>,
+    ) -> Result<(), String> {
         let root = self.schema.root();
+        if let Some(restorer) = &self.restorer {
+            let json = buffer.split_off(start);
+            restorer.write(&json, &mut (&mut self.validator, warning), buffer)?;
+        }
         if self.validator.check(root, &buffer[start..]).is_ok() {
             return Ok(());
         }

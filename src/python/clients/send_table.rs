@@ -138,6 +138,7 @@ pub(crate) fn send<'py>(
         .map_err(error)?;
         sender.oldest().map(|oldest| convert::millis(py, oldest)).transpose()?;
         inner.warn_if_old(py, &topic.name, sender.oldest())?;
+        source::warn(py, sender.warning().as_slice())?;
         report(py, sender.into_report())
     })
 }
@@ -170,22 +171,22 @@ pub(crate) fn send_later(
                     break;
                 }
             }
-            Ok::<_, SendError>((sender.oldest(), sender.into_report()))
+            Ok::<_, SendError>((sender.oldest(), sender.warning(), sender.into_report()))
         });
         let done = thread.await;
         drop(waits);
-        let (oldest, sent) =
+        let (oldest, of_rows, sent) =
             done.map_err(|_| SendError::Invalid("the thread that sent the table failed".to_owned()))??;
         let warning = match inner.retention.claim(&inner.source, &topic.name, oldest) {
             Some(age) => inner.retention.check(&inner.source, &topic.name, age).await,
             None => None,
         };
-        Ok::<_, SendError>((sent, oldest, warning))
+        Ok::<_, SendError>((sent, oldest, warning.into_iter().chain(of_rows).collect::<Vec<_>>()))
     };
     Ok(Call::raw(sending, |py, done| {
-        let (sent, oldest, warning) = done.map_err(error)?;
+        let (sent, oldest, warnings) = done.map_err(error)?;
         oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
-        source::warn(py, warning.as_slice())?;
+        source::warn(py, &warnings)?;
         Ok(report(py, sent)?.unbind())
     }))
 }

@@ -1,0 +1,129 @@
+//! Marks on the columns of a scan under a JSON Schema, which say what their cells mean if they are sent again.
+//!
+//! The text `5` may be a number or a string, and the column `value` may have whole values or a property of that name. A
+//! mark is field metadata, so it stays with a table of Arrow, and is lost in pandas and polars.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow_schema::{DataType, Field, FieldRef, Fields};
+use strandline_registry::json::JsonSchema;
+
+use super::decoded::VALUE;
+use super::json::{described, is_single, is_untyped};
+use super::types::marked;
+use super::write_cells::pair_of;
+use crate::json::{data, raw};
+
+/// The key of a mark in the metadata of a column.
+const KEY: &str = "strandline.json";
+
+/// What a column has. With any mark, its text is JSON if it is valid as JSON and the schema has several types there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// A property, or the values of a schema that is not one of objects.
+    Text,
+    /// The values that are no objects.
+    Whole,
+    /// Such values that cannot be restored: they look like the only property of objects, or are lists of several types.
+    Mixed,
+    /// A field that the schema does not name has several types, and its text does not say which.
+    Untyped,
+}
+
+impl Mark {
+    fn name(self) -> &'static str {
+        match self {
+            Mark::Text => "text",
+            Mark::Whole => "whole",
+            Mark::Mixed => "mixed",
+            Mark::Untyped => "untyped",
+        }
+    }
+
+    /// Returns the mark of a column.
+    pub(super) fn of(column: &Field) -> Option<Mark> {
+        let name = column.metadata().get(KEY)?;
+        [Mark::Text, Mark::Whole, Mark::Mixed, Mark::Untyped].into_iter().find(|mark| mark.name() == name)
+    }
+}
+
+/// Returns a warning if a column has the text of values whose types are lost.
+pub(crate) fn warning(column: &Field) -> Option<String> {
+    (Mark::of(column) == Some(Mark::Untyped)).then(|| {
+        format!(
+            "column {:?} has values of several types as text, because the schema of its scan has no type for them. They \
+             were written as strings: to keep their types, copy the records as bytes",
+            column.name()
+        )
+    })
+}
+
+/// Returns metadata with only the mark of a column.
+pub(crate) fn metadata(column: &Field) -> HashMap<String, String> {
+    Mark::of(column).map(|mark| (KEY.to_owned(), mark.name().to_owned())).into_iter().collect()
+}
+
+/// What a sample has, under schemas whose properties are the columns.
+#[derive(Default)]
+pub(super) struct Marks {
+    has_whole: bool,
+    has_property: bool,
+    /// The columns for [`Mark::Untyped`].
+    pub(super) untyped: HashSet<String>,
+}
+
+impl Marks {
+    /// Adds a value of the sample.
+    pub(super) fn see(&mut self, value: &[u8]) {
+        let json = data(value).trim_ascii();
+        if !json.starts_with(b"{") {
+            self.has_whole |= json != b"null";
+        } else if !self.has_property && memchr::memmem::find(json, b"\"value\"").is_some() {
+            self.has_property = raw::members(json).is_some_and(|members| only_value(&members).is_some());
+        }
+    }
+
+    /// Returns the columns of these schemas with their marks.
+    pub(super) fn put(&self, columns: &Fields, schemas: &[&JsonSchema]) -> Fields {
+        let mut names = HashSet::new();
+        for schema in schemas {
+            match described(schema) {
+                kind if is_single(schema) => names.extend(has_text(&kind).then(|| VALUE.to_owned())),
+                DataType::Struct(fields) => {
+                    names.extend(fields.iter().filter(|it| has_text(it.data_type())).map(|it| it.name().clone()));
+                }
+                _ => {}
+            }
+        }
+        let may_be_whole = || schemas.iter().any(|schema| !schema.root().value["type"].is_string());
+        let mark = |name: &str, kind: &DataType| match (name, self.has_whole, self.has_property) {
+            // Only a whole value that is a string keeps its quotes, not an item of a list.
+            (VALUE, true, _) if kind.is_nested() && self.untyped.contains(name) => Some(Mark::Mixed),
+            (VALUE, true, false) if may_be_whole() => Some(Mark::Whole),
+            (VALUE, true, true) if may_be_whole() => Some(Mark::Mixed),
+            _ if self.untyped.contains(name) => Some(Mark::Untyped),
+            (VALUE, false, true) if may_be_whole() => Some(Mark::Text),
+            _ => names.contains(name).then_some(Mark::Text),
+        };
+        let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
+            Some(mark) => marked(column.name(), column.data_type().clone(), KEY, mark.name()),
+            None => column.clone(),
+        };
+        columns.iter().map(put).collect()
+    }
+}
+
+/// Returns the property `value` of an object, if all its others are null.
+pub(super) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
+    raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
+}
+
+/// Returns whether a [`described`] type may have JSON as text at any depth.
+fn has_text(kind: &DataType) -> bool {
+    match kind {
+        DataType::Struct(fields) => fields.iter().any(|field| is_untyped(field) || has_text(field.data_type())),
+        DataType::List(item) => has_text(item.data_type()),
+        DataType::Map(..) => pair_of(kind).is_some_and(|(_, values)| has_text(values)),
+        kind => *kind == DataType::Utf8,
+    }
+}
