@@ -59,6 +59,7 @@ pub(crate) fn start(partitions: &Arc<Partitions>) {
 ///
 /// # Errors
 /// File system errors.
+#[cfg_attr(not(feature = "test-util"), allow(unreachable_pub))]
 pub fn examined(
     partition: &Partition,
     topic: TopicInfo,
@@ -89,6 +90,7 @@ pub fn examined(
 }
 
 /// Applies to the log what its manager knows to be in the store.
+#[cfg_attr(not(feature = "test-util"), allow(unreachable_pub))]
 pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     let (Some(state), Some(copied_to)) = (manager.state(), manager.copied_to()) else { return };
     partition.with_log(|log| log.set_copied_to(copied_to));
