@@ -34,7 +34,7 @@ APPLE := aarch64-apple-darwin
 ALL := --workspace --features test-util
 RUST := Cargo.toml Cargo.lock $(shell find src -type f)
 PACKAGE := pyproject.toml $(shell find python -name '*.py*' -not -name '*.pyc')
-PY := python tests notebooks
+PY := python tests notebooks packaging
 # `cargo fmt` does not find them, because the API table declares their modules.
 API_FILES = src/protocol/messages/*.rs src/broker/handlers/*.rs
 # How many tests at once, most of which wait for something; each job has an Apache Kafka of its own.
@@ -44,7 +44,7 @@ PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/py
 WATCHDOG := -o faulthandler_timeout=330 -o faulthandler_exit_on_timeout=true
 SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' $(WATCHDOG) --numprocesses $(JOBS) --dist loadfile
 
-.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels macos peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels wheel sdist binary notices licenses advisories workflows macos peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -93,7 +93,7 @@ soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete ## run wh
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py || status=1; \
 	$(PYTEST) -m '(soak or long) and not alone' --timeout 3000 --numprocesses $(JOBS) --dist loadfile || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
-	$(MAKE) --no-print-directory --keep-going doc macos test-portable || status=1; \
+	$(MAKE) --no-print-directory --keep-going doc macos test-portable licenses workflows || status=1; \
 	wait $$churn || status=1; \
 	$(PYTEST) -m 'long and alone' --timeout 3000 || status=1; \
 	exit $$status
@@ -139,11 +139,50 @@ MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpret
 PROFILE ?= release
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
-wheels: $(CROSS) ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, in dist/
+wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, in dist/
 	$(WITH_RUST_FOR) x86_64-unknown-linux-gnu maturin build $(LOCKED) $(MANYLINUX) --target x86_64-unknown-linux-gnu
 	tests/wheels/try_pythons.sh dist/strandline-*_x86_64.whl
 	$(WITH_RUST_FOR) $(ARM) maturin build $(LOCKED) $(MANYLINUX) --target $(ARM)
 	tests/wheels/try_arm.sh dist/strandline-*_aarch64.whl
+
+# The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
+HOST := $(shell rustc -vV | sed -n 's/^host: //p')
+PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux2014,$(if $(findstring musl,$(HOST)),--compatibility musllinux_1_2))
+TRY := $(PYTHON) tests/wheels/try_installed.py
+
+wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
+	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python --out dist
+	$(TRY) "$$(ls -t dist/*.whl | head -n 1)"
+
+sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
+	$(BIN)/maturin sdist --out dist
+	$(TRY) dist/strandline-[0-9]*.tar.gz
+
+binary: notices ## pack the plain binary for this system in dist/
+	cargo build --locked --profile $(PROFILE) --bin strandline
+	$(CARGO_TARGET_DIR)/$(PROFILE)/strandline --version
+	mkdir -p dist
+	tar -czf dist/strandline-$(HOST).tar.gz LICENSE* -C $(CARGO_TARGET_DIR)/$(PROFILE) strandline
+
+notices: LICENSE-THIRD-PARTY ## collect the licence notices of the crates, which wheels then carry
+
+LICENSE-THIRD-PARTY: Cargo.lock packaging/notices.py
+	$(PYTHON) packaging/notices.py > $@
+
+CHECKERS := .peers/checkers/bin
+DENY := $(CHECKERS)/cargo-deny --locked --manifest-path src/python/Cargo.toml --exclude-dev check --config packaging/deny.toml
+
+licenses: $(CHECKERS) ## check the licences and the origins of the crates
+	$(DENY) licenses sources
+
+advisories: $(CHECKERS) ## check the crates against the RustSec database, which it fetches
+	$(DENY) advisories
+
+workflows: $(CHECKERS) ## check the workflows in .github
+	$(CHECKERS)/actionlint
+
+$(CHECKERS):
+	micromamba create -q -y -p $(dir $@) -c conda-forge actionlint cargo-deny
 
 macos: $(CROSS) ## check that all code compiles for macOS
 	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)

@@ -1,0 +1,27 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    # As root on Debian, the Makefile installs kcat and Chromium by itself.
+    container: rust:1.95-bookworm
+    timeout-minutes: 60
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
+      - run: rustup component add clippy rustfmt
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/strandline
+          key: dependencies-${{ hashFiles('Cargo.lock') }}
+          restore-keys: dependencies-
+      - run: .ci/run
