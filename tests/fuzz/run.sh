@@ -2,7 +2,7 @@
 # Builds the fuzz targets and runs each for FUZZ_SECONDS (30), as many at once as there are cores:
 #
 #   tests/fuzz/run.sh             every target
-#   tests/fuzz/run.sh record      this one
+#   tests/fuzz/run.sh record json these
 #   tests/fuzz/run.sh record FILE what this one makes of a file: a finding, say
 #
 # Stable Rust, no cargo-fuzz: LLVM's coverage pass is asked for by hand, libFuzzer comes with the crate libfuzzer-sys (which
@@ -20,7 +20,7 @@ RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm
   cargo build --locked --quiet --release --bins --target "$host"
 bin=$PWD/target/$host/release/fuzz
 
-if [ $# = 2 ]; then
+if [ $# = 2 ] && [ ! -d "corpus/$2" ]; then
   FUZZ_TARGET=$1 exec "$bin" -rss_limit_mb=512 -timeout=5 "$2"
 fi
 
