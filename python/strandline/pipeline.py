@@ -158,7 +158,7 @@ class Pipeline:
             output=output,
             key=key,
             value_format=value_format,
-            window=None if window is None else millis("window", window),
+            window=None if window is None else millis("window", window, is_exact=True),
             lateness=millis("lateness", lateness),
             idle=None if idle is None else millis("idle", idle),
             start=start,

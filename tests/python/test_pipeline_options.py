@@ -294,3 +294,32 @@ def test_a_closed_client_in_the_query_is_no_quiet_end(cluster: sl.Cluster) -> No
 def test_the_command_runs_a_writer_before_its_reader(cluster: sl.Cluster) -> None:
     second = cluster.pipeline("second", "FROM out", inputs={"out": "out"}, output="end")
     assert list(service._in_order({"second": second, "p": pipeline(cluster)})) == ["p", "second"]
+
+
+@pytest.mark.parametrize("window", ["1.5ms", dt.timedelta(seconds=1) / 64])
+def test_a_window_is_not_rounded(window: Any) -> None:
+    with pytest.raises(ValueError, match="it must be a whole number of milliseconds"):
+        sl.Pipeline(None, "p", "FROM events", inputs={"events": "in"}, window=window, output="out")
+
+
+def test_a_query_without_a_window_may_define_windows() -> None:
+    query = "WITH windows AS (FROM events WHERE os = 'Windows') SELECT os FROM windows"
+    systems = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
+    assert systems.apply({"events": pa.table({"os": ["Windows", "Linux"]})})["os"].to_list() == ["Windows"]
+
+
+def test_intervals_are_previewed() -> None:
+    query = "SELECT window_start, to_days(1) + to_seconds(count(*)) AS span FROM events GROUP BY ALL"
+    spans = sl.Pipeline(None, "p", query, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
+    found = spans.apply({"events": pa.table({"ts": [0, 1, 1000]})})
+    assert found["span"].to_list() == [dt.timedelta(days=1, seconds=2), dt.timedelta(days=1, seconds=1)]
+
+
+def test_new_fields_that_are_left_out_are_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    copy = cluster.pipeline("p", "FROM events", inputs={"events": "in"}, output="out")
+    put(cluster, {"a": [{"x": 1}], "key": 1})
+    copy.run(until="latest")
+    assert "leaves out" not in caplog.text
+    put(cluster, {"a": [{"x": 1, "y": 2}], "b": 3, "key": 2})
+    copy.run(until="latest")
+    assert "leaves out the fields a.y, b of in" in caplog.text

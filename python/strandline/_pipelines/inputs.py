@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import base64
+import logging
 import math
 import re
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -17,12 +19,15 @@ from strandline._pipelines.windows import ERROR, OFFSET, PARTITION, STAMP, conca
 from strandline.errors import InvalidRecordError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from strandline._pipelines.specs import Spec
     from strandline.scan import Scan
 
+LOG = logging.getLogger("strandline")
 Ranges = dict[int, tuple[int, int]]
+# How often JSON is sampled for fields that have no column, in seconds.
+_SAMPLE_INTERVAL = 10.0
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
 # What a scan raises if the values in its sample are all undecodable.
@@ -41,6 +46,28 @@ def _samples(ranges: Ranges) -> Iterator[Ranges]:
     """Cut offsets into parts of which a scan's sample has each record."""
     for partition, (start, end) in ranges.items():
         yield from ({partition: (first, min(end, first + _SAMPLE))} for first in range(start, end, _SAMPLE))
+
+
+def _paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
+    """Yield the names of fields, and of those within them."""
+    for field in fields:
+        yield prefix + field.name
+        kind = field.type
+        while pa.types.is_list(kind) or pa.types.is_large_list(kind):
+            kind = kind.value_type
+        if pa.types.is_struct(kind):
+            yield from _paths(kind, f"{prefix}{field.name}.")
+
+
+def _fields_of(scan: Scan) -> pa.Schema | None:
+    """Return the fields of the values that a scan has inferred, if there are any."""
+    schema = scan.schema
+    state = scan._native.state()
+    if not (columns := [(name, index) for name, index in state["columns"] if isinstance(index, int)]):
+        return None
+    # A column's name does not show whether the scan has added its prefix `value.`.
+    names = pa.ipc.read_schema(pa.py_buffer(state["json"])).names
+    return pa.schema([schema.field(name).with_name(names[index]) for name, index in columns])
 
 
 class Reader:
@@ -66,6 +93,9 @@ class Reader:
             self.fields = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(saved["fields"])))
         self._has_fields = self.options["value"] in ("json", "schema", "debezium")
         self._empty: pa.Table | None = None
+        is_inferred = self.options["value"] == "json" and given is None and not self.input.options.get("columns")
+        self._next_sample = 0.0 if is_inferred else math.inf
+        self._left_out: set[str] = set()
 
     def state(self) -> dict[str, Any]:
         """Return what stays the same after a restart."""
@@ -113,13 +143,30 @@ class Reader:
             if _NO_COLUMNS.search(str(error)):
                 return
             raise
-        schema = scan.schema
-        state = scan._native.state()
-        if columns := [(name, index) for name, index in state["columns"] if isinstance(index, int)]:
-            # A column's name does not show whether the scan has added its prefix `value.`.
-            names = pa.ipc.read_schema(pa.py_buffer(state["json"])).names
-            self.fields = pa.schema([schema.field(name).with_name(names[index]) for name, index in columns])
-            self._empty = None
+        if (fields := _fields_of(scan)) is not None:
+            self.fields, self._empty = fields, None
+
+    def _warn_of_new_fields(self, ranges: Ranges) -> None:
+        """Log the fields in a sample of these records that the inferred columns leave out, each once."""
+        if self.fields is None or time.monotonic() < self._next_sample or all(a >= b for a, b in ranges.values()):
+            return
+        self._next_sample = time.monotonic() + _SAMPLE_INTERVAL
+        try:
+            found = _fields_of(self._scan(ranges, value="json", errors="null"))
+        except ValueError as error:
+            if _NO_COLUMNS.search(str(error)):
+                return
+            raise
+        if new := sorted({*_paths(found or ())} - {*_paths(self.fields)} - self._left_out):
+            self._left_out.update(new)
+            LOG.warning(
+                "pipeline %r leaves out the fields %s of %s, because its columns were inferred from earlier records: "
+                "give the input a schema",
+                *(self.spec.name, ", ".join(new[:10]), self.input.topic),
+            )
+        # Objects that are used as maps have new names without end.
+        if len(self._left_out) > 100:
+            self._next_sample = math.inf
 
     def empty(self) -> pa.Table:
         """Return the columns of the input, without rows."""
@@ -136,6 +183,7 @@ class Reader:
         self._infer(ranges)
         is_json = self.options["value"] == "json"
         table = self._records(ranges)
+        self._warn_of_new_fields(ranges)
         own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         own[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":

@@ -195,7 +195,8 @@ def _compare(spec: Spec, whole: list[pa.Table], sliced: list[pa.Table], count: i
 
 def _first_difference(one: pa.Table, other: pa.Table) -> str | None:
     """Return a column in which two tables differ, apart from the order of rows and the rounding of sums."""
-    flat = [it for it in one.schema if not pa.types.is_nested(it.type) and not pa.types.is_dictionary(it.type)]
+    unsortable = (pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
+    flat = [it for it in one.schema if not any(of(it.type) for of in unsortable)]
     order = [(it.name, "ascending") for it in sorted(flat, key=lambda it: pa.types.is_floating(it.type))]
     if order:
         one, other = one.sort_by(order), other.sort_by(order)

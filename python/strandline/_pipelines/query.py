@@ -32,6 +32,8 @@ _NULLABLE = {
 _NULLABLE[pa.bool_()] = "boolean"
 # Marks a column of text that is written as the JSON that it is.
 _JSON = {"ARROW:extension:name": "arrow.json"}
+_USES_WINDOWS = re.compile(r"\b(from|join)\s+windows\b|,\s*windows\b", re.IGNORECASE)
+_DEFINES_WINDOWS = re.compile(r"\bwindows\s*(\([^()]*\)\s*)?\bas\s*((not\s+)?materialized\s*)?\(", re.IGNORECASE)
 
 
 def _changes_as_object(kind: pa.DataType) -> bool:
@@ -54,8 +56,19 @@ def to_frame(table: pa.Table, kind: str) -> Any:
             return pandas.ArrowDtype(of) if pa.types.is_nested(of) and _changes_as_object(of) else None
 
         return table.to_pandas(types_mapper=dtype, integer_object_nulls=True)
+    for at, field in enumerate(table.schema):
+        if pa.types.is_interval(field.type):
+            table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))
     frame = needs("polars", "a pipeline on polars frames").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
+
+
+def _durations(column: str, intervals: list[Any]) -> pa.Array:
+    """Convert DuckDB's intervals, which polars lacks."""
+    if any(it and it.months for it in intervals):
+        raise PipelineError(f'column {column!r} has intervals with months, which polars lacks: pass frame="pyarrow"')
+    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
+    return pa.array(micros, pa.duration("us"))
 
 
 def to_table(frame: Any, what: str, keys: Sequence[str] = (), value_format: str = "json") -> pa.Table:
@@ -110,8 +123,8 @@ class Query:
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
             needs("duckdb", "a pipeline in SQL")
-            mentions = re.search(r"\b(from|join)\s+windows\b|,\s*windows\b", spec.query, re.IGNORECASE)
-            self.kinds = dict.fromkeys([*names, "windows"] if mentions else names, "pyarrow")
+            is_given = _USES_WINDOWS.search(spec.query) and (spec.window or not _DEFINES_WINDOWS.search(spec.query))
+            self.kinds = dict.fromkeys([*names, "windows"] if is_given else names, "pyarrow")
             if len({name.lower() for name in names}) < len(names):
                 sentence = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
                 raise ValueError(sentence)
@@ -205,6 +218,6 @@ class Query:
         stamps = (it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type))
         own = (it for rows in self.spec.rows.values() for it in (rows.time, *rows.time_names))
         times = dict.fromkeys(["window_start", *own, *stamps])
-        unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary)
+        unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
         columns = [it for it in times if it in table.column_names and not any(of(table[it].type) for of in unsortable)]
         return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table

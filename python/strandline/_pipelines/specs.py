@@ -36,14 +36,20 @@ class PipelineStatus(NamedTuple):
     closed: int | None = None
 
 
-def millis(name: str, duration: object) -> int:
-    """Return the milliseconds of a duration such as "5s" or a `timedelta`."""
+def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
+    """Return the milliseconds of a duration such as "5s" or a `timedelta`. They are rounded unless `is_exact`."""
     if isinstance(duration, timedelta) and duration >= timedelta(0):
-        return duration // timedelta(milliseconds=1)
-    if isinstance(duration, str) and (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)):
-        return round(float(found[1]) * _UNITS[found[2]])
-    sentence = f'{name} is {duration!r}: it must be a duration such as "500ms", "5s", "1m", "2h", "7d", or a timedelta'
-    raise ValueError(sentence)
+        count = duration / timedelta(milliseconds=1)
+    elif isinstance(duration, str) and (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)):
+        count = round(float(found[1]) * _UNITS[found[2]], 3)
+    else:
+        examples = '"500ms", "5s", "1m", "2h", "7d", or a timedelta'
+        sentence = f"{name} is {duration!r}: it must be a duration such as {examples}"
+        raise ValueError(sentence)
+    if is_exact and count != round(count):
+        sentence = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
+        raise ValueError(sentence)
+    return round(count)
 
 
 def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
