@@ -319,8 +319,8 @@ impl Inner {
                     state.counts.late += jobs;
                     let (index, first, last) = (report.partition.1, report.first, report.last);
                     tracing::warn!(
-                        "group {}: jobs {first} to {last} of partition {index} were done too late, and another member \
-                         gets them: {code}",
+                        "group {}: the broker did not confirm the decision about jobs {first} to {last} of partition \
+                         {index}, so they may run again if their topic still exists: {code}",
                         self.config.group_id
                     );
                 }
