@@ -13,12 +13,13 @@ import asyncio
 import logging
 import threading
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from strandline._control import TICK, Control
 from strandline._runner import Runner
 from strandline._strandline import Job
-from strandline.errors import ClosedError
+from strandline.errors import ClosedError, InvalidRequestError
 
 if TYPE_CHECKING:
     from strandline._pool import Rules
@@ -36,6 +37,8 @@ class JobRunner(Runner[Job]):
         self.native = native
         self.group_id = native.names[1]
         self.has_begun = False
+        # The ids of the jobs that their handlers have released or rejected, and how they count, until they are counted.
+        self._declined: dict[int, bool | None] = {}
         # Set when no job is in work any more.
         self.ended = threading.Event()
 
@@ -115,6 +118,22 @@ class JobRunner(Runner[Job]):
         """Return whether the handler has accepted, released or rejected the job."""
         return job.decided
 
+    def counts_as(self, job: Job, *, is_done: bool) -> bool | None:
+        """Return whether a job is done or has failed; `None` if its handler has released it."""
+        return self._declined.pop(id(job), is_done)
+
+    def _note_decision(self, job: Job) -> None:
+        """Note how a job counts that its handler has decided. A job allows only the same decision again."""
+        with suppress(InvalidRequestError):
+            job.accept()
+            return
+        try:
+            job.reject()
+        except InvalidRequestError:
+            self._declined[id(job)] = None
+        else:
+            self._declined[id(job)] = False
+
     async def is_committed(self, _job: Job) -> bool:
         """Return `False`: no transaction includes a job."""
         return False
@@ -122,6 +141,7 @@ class JobRunner(Runner[Job]):
     def finish(self, job: Job) -> bool:
         """Accept a job, unless its handler has decided. Returns `False` if a rejected job needs its dead letter."""
         if job.decided:
+            self._note_decision(job)
             return not job._awaits_letter
         job.accept()
         return True
@@ -129,6 +149,7 @@ class JobRunner(Runner[Job]):
     async def give_up(self, job: Job, error: Exception | None, _tries: int) -> None:
         """Write the dead letter of a job, or reject it if there is no topic for that."""
         if job.decided and not job._awaits_letter:
+            self._note_decision(job)
             return
         if isinstance(error, ClosedError) and self.native.ended:
             # The client was closed with the handler's producer. That is no failure of the job, so it is handed back.

@@ -36,7 +36,7 @@ IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=N
 
 
 class Worked(NamedTuple):
-    """How many handlers returned, whatever they decided about their job, and how many messages failed to the end."""
+    """How many messages are done, and how many failed to the end or were rejected. A released job is neither."""
 
     done: int
     failed: int
@@ -68,6 +68,9 @@ class Outcomes(Protocol[T]):
 
     def is_decided(self, message: T) -> bool:
         """Return whether the handler itself has decided about the message, so that it is not tried again."""
+
+    def counts_as(self, message: T, *, is_done: bool) -> bool | None:
+        """Return whether a message whose last try has ended so is done or has failed; `None` if it is neither."""
 
     async def is_committed(self, message: T) -> bool:
         """Return whether a transaction of its handler has committed the message, so that it is done."""
@@ -179,7 +182,8 @@ class Pool(Generic[M]):
             self.schedule.again(task, time.monotonic())
             return
         self.schedule.end(task)
-        self._count(is_done=is_done)
+        if (counted := self.outcomes.counts_as(task.message, is_done=is_done)) is not None:
+            self._count(is_done=counted)
 
     def _count(self, *, is_done: bool) -> None:
         self.done += is_done

@@ -70,6 +70,10 @@ class Runner(Generic[M]):
         """Close the queue or the consumer, if it ends with this call. This may be called again."""
         raise NotImplementedError
 
+    def counts_as(self, _message: M, *, is_done: bool) -> bool | None:
+        """Return whether a message whose last try has ended so is done or has failed; `None` if it is neither."""
+        return is_done
+
     def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
         """Run the loop with threads. `names` are those of the progress bar and of its unit."""
         supervisor = self.supervisor or Supervisor(self.control)

@@ -37,7 +37,7 @@ _CLOSING = 30.0
 
 
 class Counts(NamedTuple):
-    """How many jobs were decided. Other members get those that were decided too ``late``."""
+    """How many jobs were decided. The broker has not taken the ``late`` decisions, so those jobs may come again."""
 
     accepted: int
     released: int
@@ -166,8 +166,8 @@ class Queue(_Base):
             A topic for the jobs that failed to the end, were rejected, or have come with their last delivery. The
             headers `__dlq.errors.*` say where they came from, and why.
         progress : bool or function, default False
-            `True` shows tqdm's bar. A function is called after each job, with the numbers of jobs that were processed
-            and that were given up.
+            `True` shows tqdm's bar. A function is called after each job, with the numbers of jobs that are done
+            and that were given up. A job that its handler rejects is given up, and one that it releases is neither.
 
         Returns
         -------

@@ -221,7 +221,8 @@ def test_jobs_that_their_handler_gives_up_are_dead_letters(cluster: sl.Cluster, 
     fill(cluster, topic, 2)
     dead = f"{topic.name}.dead"
     # The first is rejected once, and the second released four times.
-    work(cluster, topic, kind, lambda job: job.release() if job.offset else job.reject(), 6, dead_letter=dead)
+    worked = work(cluster, topic, kind, lambda job: job.release() if job.offset else job.reject(), 2, dead_letter=dead)
+    assert worked == (0, 2)
     assert sorted(letter.value or b"" for letter in letters(cluster, dead)) == [b"0", b"1"]
     assert cluster.group(topic.name).jobs() == {(topic.name, 0): (2, 0, 0, 0, 2)}
 
