@@ -1,4 +1,4 @@
-"""Refuses loops over a queue that pass their jobs to other workers.
+"""Refuses loops over a queue that pass their jobs to other workers, or to a function whose body does not run.
 
 A loop accepts each job at its next turn. If the job is only on its way to a thread, a process or a task then, or has
 failed there, it would be accepted before it is done. The iterators of queues call these checks.
@@ -13,7 +13,7 @@ import threading
 from collections import ChainMap
 from contextlib import suppress
 from functools import partial
-from types import CodeType, CoroutineType, FrameType
+from types import CodeType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from strandline import _callers
@@ -26,12 +26,18 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # `inspect.CO_VARARGS`. That module takes long to import.
 _VARARGS = 0x04
+# `inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR`.
+_LAZY = 0x20 | 0x80 | 0x200
 # The modules whose `map` and its siblings take many items before the first is done.
 _POOLS = frozenset(
     {"concurrent.futures._base", "concurrent.futures.process", "multiprocessing.pool", "joblib.parallel"}
 )
 # Their functions that call the user's function, which may be `list` with a queue.
 _WORKERS = frozenset({"worker", "mapstar", "starmapstar", "_process_worker"})
+_SUBMITS = frozenset({"submit", "apply_async"})
+# Calls that may wait for work without its future, and calls that wait for none.
+_WAITS = frozenset({"wait", "join", "get", "acquire", "result"})
+_QUIET = _SUBMITS | {"append", "add", "add_done_callback", "print", "len", "debug", "info", "warning"}
 _ADVICE = "use queue.run(work, workers=...), or take jobs with queue.next() and accept each when it is done"
 
 
@@ -46,9 +52,15 @@ class Loop:
                 sentence = f"{module} iterates over a queue, which would accept each job before it is done: {_ADVICE}"
                 raise TypeError(sentence)
         self._callers = _callers.callers(caller)
-        self._submissions = [(it.code, found) for it in self._callers for found in _callers.submissions(it)]
+        self._submissions = [(it.code, found) for it in self._callers for found in _submissions(_callers.calls(it))]
+        self._idle_calls = [
+            (it.code, call)
+            for it, frame in zip(self._callers, _callers.chain(caller), strict=True)
+            for call in _callers.calls(it)
+            if _runs_nothing(call, frame)
+        ]
         # A job with so many references needs no check. An ordinary one has two: the loop's variable and the iterator.
-        self.harmless = 0 if self._submissions else 2
+        self.harmless = 0 if self._submissions or self._idle_calls else 2
         _watch_failures()
 
     def check(self, job: Job, has_failed: bool) -> bool:
@@ -61,6 +73,13 @@ class Loop:
         for frame in _callers.chain(sys._getframe().f_back):
             if any(code is frame.f_code and _passes(found, frame, job) for code, found in self._submissions):
                 _refuse(job, "a pool without looking at the result")
+            for code, call in self._idle_calls:
+                if code is frame.f_code and _has_job(call, frame, job) and _runs_nothing(call, frame):
+                    sentence = (
+                        f"the loop calls {'.'.join(call.path)}, an async def or a generator, and discards the result, "
+                        f"so nothing has worked on {job!r}: await the call or iterate over it, or use a plain def"
+                    )
+                    raise TypeError(sentence)
         holders = _holders(job)
         if any(_works_on(holder, job) for holder in holders):
             _refuse(job, "a thread, a process or a task")
@@ -95,15 +114,54 @@ def _refuse(job: Job, worker: str) -> NoReturn:
     raise TypeError(sentence)
 
 
-def _passes(submission: _callers.Submission, frame: FrameType, job: Job) -> bool:
-    """Return whether the statement passes the job to a pool that still runs."""
+def _submissions(calls: list[_callers.Call]) -> Iterator[_callers.Call]:
+    """Yield the calls of a loop's body that may pass work to a pool, and do not learn its result in the same turn."""
+    names = [call.path[-1] if call.path else "" for call in calls]
+    for at, call in enumerate(calls):
+        if len(call.path) < 2 or names[at] not in _SUBMITS:
+            continue
+        # Any other function may wait for a future that the loop keeps.
+        later = set(names[at + 1 :])
+        may_wait = bool(later & _WAITS if call.is_discarded else later - _QUIET)
+        if not may_wait and "accept" not in names:
+            yield call
+        elif call.is_discarded:
+            yield call._replace(sources=frozenset())
+
+
+def _runs_nothing(call: _callers.Call, frame: FrameType) -> bool:
+    """Return whether the call only creates a coroutine or a generator, and discards it. No property is evaluated."""
+    if not call.is_only_use or not (call.arguments or call.sources):
+        return False
+    name, code = call.path[0], frame.f_code
+    # Before Python 3.13 `f_locals` is a copy, which keeps the values of a function's variables.
+    is_global = code.co_varnames and name not in code.co_varnames + code.co_cellvars + code.co_freevars
+    function: Any = (frame.f_globals if is_global else ChainMap(frame.f_locals, frame.f_globals)).get(name)
+    for name in call.path[1:]:
+        from inspect import getattr_static
+
+        function = getattr_static(function, name, None)
+    while type(function) in (partial, MethodType, staticmethod, classmethod):
+        function = function.func if type(function) is partial else function.__func__
+    if type(function) is not FunctionType and callable(function):
+        function = type(function).__call__
+    return type(function) is FunctionType and bool(function.__code__.co_flags & _LAZY)
+
+
+def _has_job(call: _callers.Call, frame: FrameType, job: Job) -> bool:
+    """Return whether the call gets the job, or something of its content."""
     variables = ChainMap(frame.f_locals, frame.f_globals)
-    pool = variables.get(submission.pool[0])
-    for name in submission.pool[1:]:
+    return any(variables.get(name) is job for name in call.arguments | call.sources)
+
+
+def _passes(submission: _callers.Call, frame: FrameType, job: Job) -> bool:
+    """Return whether the call passes the job to a pool that still runs."""
+    pool = ChainMap(frame.f_locals, frame.f_globals).get(submission.path[0])
+    for name in submission.path[1:-1]:
         pool = getattr(pool, name, None)
     is_pool = any(kind.__module__ in _POOLS for kind in type(pool).__mro__)
     is_running = is_pool and not getattr(pool, "_shutdown", False) and not getattr(pool, "_shutdown_thread", False)
-    return is_running and any(variables.get(name) is job for name in submission.arguments)
+    return is_running and _has_job(submission, frame, job)
 
 
 def _futures() -> list[Any]:

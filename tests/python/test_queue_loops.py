@@ -6,7 +6,8 @@ import gc
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from itertools import islice
+from functools import partial
+from itertools import islice, takewhile
 from typing import Any
 
 import pytest
@@ -39,10 +40,29 @@ def work(job: sl.Job) -> int:
     return 1
 
 
+def stops(job: sl.Job) -> int:
+    return next(iter([1][job.offset :]))
+
+
+def is_first(job: sl.Job) -> bool:
+    return job.offset == 0
+
+
+class Worker:
+    async def later(self, _: object = None) -> None:
+        pass
+
+    def lazy(self, job: object) -> Iterator[object]:
+        yield job
+
+    __call__ = later
+
+
 def loop(code: str, queue: Any, **names: object) -> None:
     """Run the code as the body of a function, which catches the exception of its work."""
     body = "".join(f"        {line}\n" for line in code.splitlines())
     scope = {**globals(), "contextlib": contextlib, "islice": islice, "wait": wait, **names}
+    scope |= {"partial": partial, "takewhile": takewhile, "self": Worker(), "later": Worker().later}
     exec(f"def main(queue):\n    with contextlib.suppress(LookupError):\n{body}", scope)
     scope["main"](queue)
 
@@ -60,6 +80,14 @@ def loop(code: str, queue: Any, **names: object) -> None:
         "for job in bar(queue): work(job)",
         "for _ in map(work, bar(queue)): pass",
         "with pytest.raises(LookupError):\n    for _ in (work(job) for job in queue): pass",
+        "for job in takewhile(is_first, queue): pass",
+        "for job in takewhile(is_first, islice(queue, 5)): pass",
+        "[job for job in islice(takewhile(is_first, queue), 5)]",
+        "list(takewhile(is_first, queue))",
+        "for job, _ in zip(queue, range(1)): pass",
+        "for _ in map(stops, queue): pass",
+        "for _ in map(stops, islice(queue, 5)): pass",
+        "list(map(stops, queue))",
     ],
 )
 def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
@@ -90,6 +118,12 @@ def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topi
         "next((job for job in queue), None)",
         "next(iter(queue))",
         "list(islice(queue, 1))",
+        "for _ in map(work, islice(queue, 1)): pass",
+        "list(map(work, islice(queue, 1)))",
+        "list(zip(range(1), queue))",
+        "next(map(work, queue))",
+        "for job in takewhile(is_first, queue): break",
+        "for job in islice(takewhile(is_first, queue), 1): pass",
     ],
 )
 def test_a_loop_that_ends_in_order_accepts_its_last_job(
@@ -140,6 +174,16 @@ def test_a_loop_whose_work_has_failed_elsewhere_is_refused(cluster: sl.Cluster, 
         "future = pool.submit(work, job); future.exception()",
         "pool.submit(work, job); job.accept()",
         "pool.submit(str, job.offset)",
+        "pool.submit(str, job.value).result()",
+        "future = pool.submit(str, job.value); print(); future.result()",
+        "kept = [pool.submit(str, job.value)]; wait(kept)",
+        "[it.result() for it in [pool.submit(str, part) for part in job.value]]",
+        "done = threading.Event(); pool.submit(lambda _: done.set(), job.value); done.wait()",
+        "if job.offset: pool.submit(str, job.value); job.accept()",
+        "asyncio.run(later(job))",
+        "list(self.lazy(job))",
+        "asyncio.run(later(job)) if job else later(job)",
+        "if not job: later(job)\n    else: asyncio.run(later(job))",
         "with ThreadPoolExecutor() as own: own.submit(str, job)",
     ],
 )
@@ -147,6 +191,65 @@ def test_a_loop_may_handle_the_failures_of_its_pool(cluster: sl.Cluster, topic: 
     with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
         loop(f"for job in islice(queue, 3):\n    {body}", queue, pool=pool)
     assert queue.counts.accepted == 3
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    "code",
+    [
+        "[pool.submit(str, job.value) for job in jobs]",
+        "{pool.submit(str, job.value.decode()): job.offset for job in jobs}",
+        "[pool.submit(str, job.value if job.value else job.key) for job in jobs]",
+        "for job in jobs: pool.submit(str, job.value)",
+        "for job in jobs: later(job.key if job.key else job.value)",
+        "for job in jobs: pool.submit(str, job.value).add_done_callback(id)",
+        "for job in jobs: number = int(job.value); kept.append(pool.submit(str, number)); print(number)",
+        "for job in jobs: later(job)",
+        "for job in jobs: later(job.value)",
+        "for job in jobs: self(job)",
+        "for job in jobs: self.later(job)",
+        "for job in jobs: self.lazy(job=job)",
+        "own = partial(later)\nfor job in jobs:\n    if job.value: own(job)",
+    ],
+)
+def test_a_loop_that_does_not_wait_for_its_work_is_refused(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
+    queue = queue_of(cluster, topic, 2)
+    with ThreadPoolExecutor(1) as pool, queue, pytest.raises(TypeError, match="the loop "):
+        loop(code, queue, jobs=islice(queue, 2), pool=pool, kept=[])
+    assert queue.counts.accepted == 0
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_an_async_loop_without_await_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def main(worker: Any) -> None:
+        async with queue_of(cluster, topic, 2, "async_") as queue:
+            async for job in queue:
+                assert job.offset == 0
+                worker.later(job)
+
+    with pytest.raises(TypeError, match="an async def or a generator"):
+        asyncio.run(main(Worker()))
+    assert lag(cluster, topic) == 2
+
+
+@pytest.mark.parametrize("prefix", ["", "async_"])
+@pytest.mark.parametrize(("decision", "worked"), [("accept", (2, 0)), ("reject", (1, 1)), ("release", (2, 0))])
+def test_run_counts_what_the_handler_has_decided(
+    cluster: sl.Cluster, topic: sl.Topic, prefix: str, decision: str, worked: tuple[int, int]
+) -> None:
+    queue, calls = queue_of(cluster, topic, 2, prefix), []
+
+    def handler(job: sl.Job) -> None:
+        calls.append(job.offset)
+        if len(calls) == 1:
+            getattr(job, decision)()
+        if len(calls) == 2 + (decision == "release"):
+            queue.stop()
+
+    async def main() -> Any:
+        return await queue.run(handler)
+
+    assert (asyncio.run(main()) if prefix else queue.run(handler)) == worked
 
 
 @pytest.mark.parametrize("keeps", [False, True])
