@@ -61,6 +61,7 @@ class Loop:
         ]
         # A job with so many references needs no check. An ordinary one has two: the loop's variable and the iterator.
         self.harmless = 0 if self._submissions or self._idle_calls else 2
+        self._has_warned = False
         _watch_failures()
 
     def check(self, job: Job, has_failed: bool) -> bool:
@@ -71,8 +72,9 @@ class Loop:
         if has_failed:
             _refuse(job, "a thread or a task that has failed")
         for frame in _callers.chain(sys._getframe().f_back):
-            if any(code is frame.f_code and _passes(found, frame, job) for code, found in self._submissions):
-                _refuse(job, "a pool without looking at the result")
+            for code, call in self._submissions:
+                if code is frame.f_code and _passes(call, frame, job):
+                    self._check_submission(call, frame, job)
             for code, call in self._idle_calls:
                 if code is frame.f_code and _has_job(call, frame, job) and _runs_nothing(call, frame):
                     sentence = (
@@ -89,6 +91,18 @@ class Loop:
             _refuse(job, "a thread or a task that has failed")
         # A pool forgets finished work in a moment, and the traceback of a later job may have as many references.
         return not any(type(holder).__name__ == "_WorkItem" for holder in holders)
+
+    def _check_submission(self, call: _callers.Call, frame: FrameType, job: Job) -> None:
+        """Refuse it, unless it only gets a part of the job and is forgotten: that may be a notice of finished work."""
+        if not call.is_discarded or _has_job(call._replace(sources=frozenset()), frame, job):
+            _refuse(job, "a pool without looking at the result")
+        if not self._has_warned:
+            self._has_warned = True
+            LOG.warning(
+                "the loop passes a part of each job of %s to a pool, and accepts the job without waiting. If that is "
+                "the job's work, a failure loses it: %s. Otherwise call job.accept() in the loop",
+                *(job.topic, _ADVICE),
+            )
 
     def has_left(self) -> bool:
         """Return whether the iterator is being dropped because the loop ends without an exception."""

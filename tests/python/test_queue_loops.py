@@ -200,9 +200,7 @@ def test_a_loop_may_handle_the_failures_of_its_pool(cluster: sl.Cluster, topic: 
         "[pool.submit(str, job.value) for job in jobs]",
         "{pool.submit(str, job.value.decode()): job.offset for job in jobs}",
         "[pool.submit(str, job.value if job.value else job.key) for job in jobs]",
-        "for job in jobs: pool.submit(str, job.value)",
         "for job in jobs: later(job.key if job.key else job.value)",
-        "for job in jobs: pool.submit(str, job.value).add_done_callback(id)",
         "for job in jobs: number = int(job.value); kept.append(pool.submit(str, number)); print(number)",
         "for job in jobs: later(job)",
         "for job in jobs: later(job.value)",
@@ -217,6 +215,16 @@ def test_a_loop_that_does_not_wait_for_its_work_is_refused(cluster: sl.Cluster, 
     with ThreadPoolExecutor(1) as pool, queue, pytest.raises(TypeError, match="the loop "):
         loop(code, queue, jobs=islice(queue, 2), pool=pool, kept=[])
     assert queue.counts.accepted == 0
+
+
+@pytest.mark.parametrize("then", ["", ".add_done_callback(id)"])
+def test_a_loop_that_may_only_notify_a_pool_gets_a_warning(
+    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture, then: str
+) -> None:
+    with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
+        loop(f"for job in islice(queue, 3): pool.submit(str, job.value){then}", queue, pool=pool)
+    assert queue.counts.accepted == 3
+    assert caplog.text.count("accepts the job without waiting") == 1
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
