@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_connection::{ClientError, Result};
@@ -26,6 +28,9 @@ use super::Connector;
 use super::config::NetworkConfig;
 use super::metadata::{BrokerView, ClusterView, TopicView};
 use super::trouble::{EARLY, Troubles};
+
+/// How long [`Network::any`] waits for an address before it also tries the next one.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// The topics of a metadata request.
 #[derive(Debug, Clone, Copy)]
@@ -198,7 +203,8 @@ impl Network {
     }
 
     /// Returns a connection to any broker that answers. It tries open connections first, then the cluster's brokers,
-    /// then the bootstrap servers; doubtful brokers come last.
+    /// then the bootstrap servers; doubtful brokers come last. An attempt that takes long continues beside the next one,
+    /// because a broker that hangs still accepts connections.
     ///
     /// # Errors
     /// The error of the last attempt.
@@ -226,18 +232,31 @@ impl Network {
         // The sort is stable: the order among the others is kept.
         addresses.sort_by_key(is_doubted);
         let mut last = ClientError::disconnected(&"the cluster".into(), "bootstrap.servers is empty");
-        for (host, port) in addresses {
-            let address = format!("{host}:{port}");
-            let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
-            match self.connect((host, port, Purpose::Main), broker.map(|broker| broker.id)).await {
-                Ok(connection) => return Ok(connection),
-                // The other brokers have the same users and CAs.
-                Err(error) if error.is_refusal() => return Err(error),
-                Err(error) => last = error,
+        let mut addresses = addresses.into_iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some((host, port)) = addresses.next() {
+                let address = format!("{host}:{port}");
+                let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
+                let connecting = self.connect((host, port, Purpose::Main), broker.map(|broker| broker.id));
+                attempts.push(async move { (address, connecting.await) });
             }
-            self.doubt_at(&address);
+            let ended = tokio::select! {
+                biased;
+                ended = attempts.next() => ended,
+                () = async { self.connector.clock.sleep(HEAD_START).await }, if addresses.len() > 0 => continue,
+            };
+            match ended {
+                None => return Err(last),
+                Some((_, Ok(connection))) => return Ok(connection),
+                // The other brokers have the same users and CAs.
+                Some((_, Err(error))) if error.is_refusal() => return Err(error),
+                Some((address, Err(error))) => {
+                    self.doubt_at(&address);
+                    last = error;
+                }
+            }
         }
-        Err(last)
     }
 
     /// Marks a broker as doubtful: requests that any broker can answer go to it last, until another has returned
