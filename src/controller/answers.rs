@@ -56,9 +56,11 @@ impl Controller {
         };
         let is_pre_vote = request.vote.leader_id.voted_for.is_none();
         let is_rival = self.core.peers.candidacy.lock().as_ref().is_some_and(|own| own.refuses(&request.vote));
-        if is_pre_vote || is_rival {
+        let lost = self.core.lost_entry();
+        if is_pre_vote || is_rival || request.last_log_id < lost {
             // This waits for the disk, so a vote that is being saved counts.
-            let Some(state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+            let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+            state.last_log_id = state.last_log_id.max(lost);
             let state = wire::encode_vote_response(&state);
             return QuorumVoteResponse { granted: false, has_leader: self.core.has_leader(), ..state };
         }

@@ -14,6 +14,8 @@
 //! From the first vote until it leads, the candidate repeats its request like a heartbeat, so that no other voter
 //! starts an election while it waits for its own disk. Of two candidates for one term, the one with the lower id votes
 //! for the other. After each lost election the random time doubles.
+//!
+//! A voter whose log has lost committed entries is no candidate, and votes as if it still had them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -30,7 +32,7 @@ use rand::{RngExt, SeedableRng};
 use strandline_common::ids::NodeId;
 
 use super::leadership::SLOWEST_DISK;
-use super::types::{Vote, Voter};
+use super::types::{LogId, Vote, Voter};
 use super::{Core, vote};
 
 /// How often the random time and the timeout of a pre-vote may double.
@@ -126,9 +128,17 @@ impl Core {
         self.raft().vote(pre_vote()).await.ok()
     }
 
+    /// Returns the last committed entry if this node's log has lost it.
+    pub(super) fn lost_entry(&self) -> Option<LogId> {
+        self.store.journal.lock().lost_entry()
+    }
+
     /// Tries once to become the leader. `timeout` is that of the pre-vote.
     async fn run_for_leader(self: &Arc<Self>, timeout: Duration) -> Attempt {
         let Some(mut own) = self.own_state().await else { return Attempt::Refused };
+        if self.lost_entry().is_some() {
+            return Attempt::Refused;
+        }
         let (voters, term) = tokio::select! {
             found = self.request_pre_votes(&own) => match found {
                 Some(found) if !self.has_contact() => found,

@@ -5,7 +5,7 @@
 //!   00000000000000000000.log                   the entries, one batch each; its leader epoch is the entry's term
 //!   00000000000000001234-0000000003.checkpoint a snapshot: the records of the image as of offset 1234, epoch 3
 //!   quorum-state                               the vote (`vote`)
-//!   committed-offset                           how far the log was committed at the last stop, to report a loss
+//!   committed-offset                           how far the log was committed at the last stop: offset, term, index
 //! ```
 //! An entry's index is not its offset. The very first entry has index 0. A snapshot contains the index of its last
 //! entry, and the batches after it are numbered from there. [`Journal`] keeps the term and offset of each of these in
@@ -46,7 +46,7 @@ use super::{SnapshotLimits, vote};
 const READ: usize = 8 << 20;
 /// How many bytes and how many of the newest entries are cached.
 const RECENT: (usize, usize) = (4 << 20, 1024);
-/// The file with the committed offset. Nothing but error messages depends on it, so it is not synced.
+/// The file with the committed offset. It only serves to notice a damaged log, so it is not synced.
 const COMMITTED: &str = "committed-offset";
 
 /// The metadata log.
@@ -73,6 +73,8 @@ pub(super) struct Journal {
     since_snapshot: u64,
     /// The entries before this offset are known to be committed.
     committed: Offset,
+    /// The last of those entries, if it is known.
+    last_committed: Option<LogId>,
 }
 
 /// The position of an entry.
@@ -134,10 +136,11 @@ impl Journal {
             // The whole log was in the snapshot and was removed.
             log.truncate_fully_and_start_at(id.offset, now)?;
         }
-        let text = read_file(fs.as_ref(), &log.dir().join(COMMITTED), 32).ok().flatten().unwrap_or_default();
-        let committed = String::from_utf8_lossy(&text).parse().unwrap_or(0);
+        let text = read_file(fs.as_ref(), &log.dir().join(COMMITTED), 128).ok().flatten().unwrap_or_default();
+        let (committed, last_committed) = parse_committed(&String::from_utf8_lossy(&text));
         let mut journal = Journal {
             committed,
+            last_committed,
             since_snapshot: log.size(),
             log,
             fs,
@@ -152,9 +155,38 @@ impl Journal {
             snapshot: None,
             snapshot_time: now,
         };
-        journal.report_loss(journal.end());
         let restored = journal.restore(newest, node, now)?;
+        journal.check_end()?;
         Ok((journal, restored))
+    }
+
+    /// Reports a log that ends before its committed offset. Fails if no other voter is known to copy the rest from.
+    fn check_end(&self) -> Result<(), ControllerError> {
+        let (end, committed) = (self.end(), self.committed);
+        if end >= committed {
+            return Ok(());
+        }
+        let path = self.log.dir().join(COMMITTED);
+        let remedy = format!("to give up the missing changes, stop the node, remove {}, and start it", path.display());
+        if self.voters == [self.node] {
+            let problem =
+                format!("the log ends here and names no other voter, but it was committed up to {committed}: {remedy}");
+            return Err(ControllerError::Mismatch { offset: end, problem });
+        }
+        tracing::error!(
+            end,
+            committed,
+            "the metadata log has lost committed changes: this node votes only for a node that has them. If no node \
+             has them: {remedy}"
+        );
+        Ok(())
+    }
+
+    /// Returns the last committed entry if the log has lost it. A node whose log ends before it must not be elected.
+    pub(super) fn lost_entry(&self) -> Option<LogId> {
+        let next = || log_id(self.log.leader_epochs().latest().unwrap_or(0), self.next_index());
+        let lost = (self.end() < self.committed).then(|| self.last_committed.unwrap_or_else(next));
+        lost.filter(|lost| self.last() < Some(*lost))
     }
 
     fn restore(
@@ -411,15 +443,18 @@ impl Journal {
         Ok(self.log.flush(now)?)
     }
 
-    /// Records that the entries before `offset` are committed.
-    pub(super) fn note_committed(&mut self, offset: Offset) {
-        self.committed = self.committed.max(offset);
+    /// Records that the entries before `offset` are committed. `last` is the last of them.
+    pub(super) fn note_committed(&mut self, offset: Offset, last: Option<LogId>) {
+        if offset >= self.committed {
+            (self.committed, self.last_committed) = (offset, last);
+        }
     }
 
     /// Logs an error if a log that ends at `end` lacks committed entries.
     fn report_loss(&mut self, end: Offset) {
         if end < self.committed {
             let committed = std::mem::replace(&mut self.committed, end);
+            self.last_committed = None;
             tracing::error!(
                 end,
                 committed,
@@ -586,7 +621,9 @@ impl Journal {
     pub(super) fn close(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         self.log.close(now)?;
         if self.committed > 0 && self.voters != [self.node] {
-            let (path, text) = (self.log.dir().join(COMMITTED), self.committed.to_string());
+            let last = self.last_committed.map(|last| format!(" {} {}", last.leader_id.term, last.index));
+            let text = format!("{}{}", self.committed, last.unwrap_or_default());
+            let path = self.log.dir().join(COMMITTED);
             if let Err(error) = replace_file(self.fs.as_ref(), &path, text.as_bytes(), Durability::Lazy) {
                 tracing::warn!(%error, "could not save the committed offset of the metadata log");
             }
@@ -601,4 +638,12 @@ impl Journal {
             _ => Ok(batches::records(&entry.batch)?.into()),
         }
     }
+}
+
+/// Parses the file [`COMMITTED`]: the offset, and the entry before it if the file has one.
+fn parse_committed(text: &str) -> (Offset, Option<LogId>) {
+    let mut words = text.split_whitespace();
+    let offset = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
+    let mut last = || Some(log_id(words.next()?.parse().ok()?, words.next()?.parse().ok()?));
+    (offset, last())
 }

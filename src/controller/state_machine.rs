@@ -156,7 +156,7 @@ impl RaftStateMachine<Types> for StateMachine {
             self.state.applied.send_replace(last);
             let end = self.state.end();
             let mut journal = self.store.journal.lock();
-            journal.note_committed(end);
+            journal.note_committed(end, last);
             if journal.snapshot_due(end, self.store.clock.now()) {
                 self.state.snapshot_due.notify_one();
             }
