@@ -60,6 +60,8 @@ pub struct Compaction {
     last_batches: HashMap<ProducerId, LastBatch>,
     high_watermark: Offset,
     now: Timestamp,
+    /// Tombstones and markers are removed if their delete horizon is at or before this time.
+    expired: Timestamp,
 }
 
 /// The last batch of a producer that may still write. A log without it would forget the producer's epoch or sequence.
@@ -98,6 +100,11 @@ impl Compaction {
     /// Returns the dirty share of the bytes that it reads, from 0 to 1. The dirtiest log is compacted first.
     pub fn dirty_ratio(&self) -> f64 {
         self.ratio
+    }
+
+    /// Keeps tombstones and transaction markers whose `delete.retention.ms` is over, because a replica may lack them.
+    pub fn keep_expired(&mut self) {
+        self.expired = Timestamp::MIN;
     }
 }
 
@@ -148,6 +155,7 @@ impl Log {
             last_batches: self.last_batches(),
             high_watermark,
             now,
+            expired: now,
         }))
     }
 

@@ -7,6 +7,9 @@
 //! A log with a damaged segment is reported once and skipped until the next start. If the disk is the problem, for
 //! example because it is full, the log is tried again in the next round.
 //!
+//! Tombstones and transaction markers stay while a replica is outside the ISR. It may have the records that they delete
+//! or abort, and would keep those for ever. Followers keep them too, because each may become its leader.
+//!
 //! A log that is not open yet is only opened for this if it has closed segments.
 
 use std::collections::HashSet;
@@ -112,12 +115,15 @@ impl ReplicaManager {
     fn compact(
         &self,
         partition: &Partition,
-        compaction: Compaction,
+        mut compaction: Compaction,
         room: usize,
         stop: Stop<'_>,
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let stop = &|| stop() || partition.is_closed();
+        if !partition.is_fully_replicated() {
+            compaction.keep_expired();
+        }
         let mut rewrite = compaction.read(room, stop)?;
         while let Some(cleaned) = rewrite.next(stop)? {
             let (before, after) = cleaned.bytes();

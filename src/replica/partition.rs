@@ -62,6 +62,9 @@ pub(super) struct Inner {
     pub(super) log: Log,
     pub(super) role: Role,
     led: u32,
+    /// The assigned replicas and the ISR in the last metadata image.
+    replicas: Vec<NodeId>,
+    isr: Vec<NodeId>,
 }
 
 /// One partition.
@@ -105,7 +108,7 @@ impl Partition {
             topic_id: spec.topic_id,
             local: spec.local,
             reader: log.reader(),
-            inner: DiskMutex::new(Inner { log, role: Role::Following, led: 0 }),
+            inner: DiskMutex::new(Inner { log, role: Role::Following, led: 0, replicas: Vec::new(), isr: Vec::new() }),
             leader: AtomicI32::new(-1),
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
@@ -134,6 +137,8 @@ impl Partition {
         let newer = newer_epoch || spec.partition_epoch > self.partition_epoch();
         self.min_in_sync_replicas.store(spec.min_in_sync_replicas, Ordering::Relaxed);
         self.set_throttled(spec.throttled);
+        inner.replicas.clone_from(&spec.replicas);
+        inner.isr.clone_from(&spec.isr);
         let effects = if spec.leader == spec.local {
             if newer_epoch {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
@@ -314,6 +319,16 @@ impl Partition {
             Role::Leading(leadership) => leadership.isr().to_vec(),
             Role::Following => Vec::new(),
         }
+    }
+
+    /// Returns whether every assigned replica is in the ISR, and so has all records below the high watermark.
+    pub(super) fn is_fully_replicated(&self) -> bool {
+        let inner = self.inner.lock();
+        let isr = match &inner.role {
+            Role::Leading(leadership) => leadership.isr(),
+            Role::Following => inner.isr.as_slice(),
+        };
+        inner.replicas.iter().all(|replica| isr.contains(replica))
     }
 
     /// Appends a producer's batches, all or none, and wakes the requests that wait for them.

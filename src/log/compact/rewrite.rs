@@ -188,7 +188,7 @@ impl Rewrite {
         let (horizon, now) = (batch.delete_horizon(), self.compaction.now);
         let keep = |record: &RecordView<'_>| {
             let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= *last));
-            last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= now))
+            last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired))
         };
         // This first pass decides whether the batch must be rewritten at all.
         let (mut dropped, mut tombstones) = (false, false);
@@ -218,9 +218,9 @@ impl Rewrite {
     }
 
     fn control_batch(&self, batch: &Batch<'_>, markers: &mut Markers, out: &mut Writer<'_>) -> io::Result<()> {
-        let Compaction { aborted, last_batches, high_watermark, config, now, .. } = &self.compaction;
+        let Compaction { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        match if is_marker { markers.decide(batch, last_batches, aborted, *now) } else { Fate::Stays } {
+        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { Fate::Stays } {
             Fate::Stays => out.put(batch.as_bytes()),
             Fate::Goes if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
             Fate::Goes => Ok(()),
