@@ -129,6 +129,7 @@ impl Publisher {
                     Some(waits) => {
                         if !has_looked && self.metadata.has_joined() {
                             self.take_away_what_moved().await;
+                            self.open_deferred().await;
                             has_looked = true;
                         }
                         // The receiver may have been dropped.
@@ -151,6 +152,15 @@ impl Publisher {
             all.flat_map(|(id, indexes)| indexes.into_iter().map(move |index| (id, index))).collect()
         });
         self.publish_partitions(gone).await;
+    }
+
+    /// Applies the state of the partitions whose folders could not be judged by an outdated image.
+    async fn open_deferred(&self) {
+        let deferred = self.partitions.replicas.end_deferring();
+        let partitions = self
+            .metadata
+            .read(|image| deferred.iter().filter_map(|id| Some((image.topic(&id.topic)?.id, id.partition))).collect());
+        self.publish_partitions(partitions).await;
     }
 
     async fn publish(&self, news: Applied, known: &mut Known) {

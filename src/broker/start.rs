@@ -214,6 +214,7 @@ impl Broker {
                 let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
                 if !alone {
                     replicas.find_short_logs();
+                    replicas.begin_deferring();
                 }
                 Ok(replicas)
             })

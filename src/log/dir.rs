@@ -369,6 +369,16 @@ impl LogDir {
         Ok(DeletedLog { dir, handles: self.handles.clone(), segments })
     }
 
+    /// Ends an open log and renames its folder to `to`, where it stays.
+    ///
+    /// # Errors
+    /// If it fails, the folder keeps its name.
+    pub fn move_log(&self, log: &mut Log, to: PathBuf) -> Result<(), StorageError> {
+        log.rename_dir(to)?;
+        log.end();
+        Ok(())
+    }
+
     /// Syncs everything that was written into the log dir, with one call for any number of logs.
     /// [`Log::close_unsynced`] requires this call.
     ///

@@ -7,15 +7,16 @@
 //! If the folder's topic id differs from the cluster's id for that name, the folder belongs to a topic that was deleted
 //! and created again.
 //!
-//! Crash: the file is written beside and renamed, but not synced, because it only repeats the id in the cluster
-//! metadata. If it is empty or missing, it is written again.
+//! Crash: the file is written beside and renamed, but not synced, because that would slow down the creation of topics.
+//! It is synced with the first records. If it is empty or missing, the records beside it may belong to a deleted topic.
 
+use std::io;
 use std::path::Path;
 
 use strandline_common::ids::Uuid;
 
 use super::error::{Damage, StorageError};
-use super::fs::{Durability, FileSystem, read_file, replace_file};
+use super::fs::{Durability, FileSystem, OpenMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "partition.metadata";
@@ -46,6 +47,15 @@ pub fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Uuid>, StorageErro
 pub fn write(fs: &dyn FileSystem, dir: &Path, topic_id: Uuid) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     replace_file(fs, &path, encode(topic_id).as_bytes(), Durability::Lazy).map_err(StorageError::io("writing", &path))
+}
+
+/// Syncs the file in the partition's folder `dir`, if there is one.
+pub(crate) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
+    let path = dir.join(FILE);
+    match fs.open(&path, OpenMode::Read).and_then(|file| file.sync()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        synced => synced.map_err(StorageError::io("syncing", &path)),
+    }
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub struct FlushJob {
     dir: PathBuf,
     /// Whether unsynced segments were removed. After a crash they must not come back and count as synced.
     removed: bool,
+    /// Whether no record of the log is synced yet. Synced records are not trusted without the topic id.
+    is_first: bool,
     synced: Synced,
 }
 
@@ -55,6 +57,9 @@ impl FlushJob {
     /// # Errors
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
     pub fn run(mut self) -> Result<Synced, StorageError> {
+        if self.is_first {
+            super::partition_metadata::sync(self.handles.fs().as_ref(), &self.dir)?;
+        }
         if self.removed {
             sync_names(self.handles.fs().as_ref(), &self.dir)?;
         }
@@ -268,6 +273,7 @@ impl Log {
                 handles: self.handles.clone(),
                 dir: self.dir.clone(),
                 removed: self.recovery_point < self.segments[0].base_offset(),
+                is_first: self.recovery_point <= self.segments[0].base_offset(),
                 synced: Synced {
                     up_to,
                     cuts: self.cuts,

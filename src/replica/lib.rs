@@ -31,6 +31,7 @@ mod reading;
 mod roles;
 mod session;
 mod shared_state;
+mod strays;
 #[cfg(test)]
 mod tests;
 mod throttle;

@@ -30,6 +30,12 @@ impl ReplicaManager {
                 tracing::error!(%partition, problem, "a log has lost records since the last stop");
                 self.short_logs.get_mut().insert(partition.clone());
                 self.has_lost_logs = true;
+            } else if matches!(self.dir.topic_id(partition), Ok(None))
+                && matches!(self.dir.holds_records(partition), Ok(true))
+            {
+                // The folder may be set aside, so this replica must not stay eligible.
+                tracing::warn!(%partition, "the folder of a partition has records but no topic id");
+                self.has_lost_logs = true;
             }
         }
         if self.has_lost_logs {

@@ -29,6 +29,7 @@ use super::cleaner::Cleaner;
 use super::fetcher::Fetchers;
 use super::log_ends;
 use super::shared_state::{Cutting, SharedState};
+use super::strays::{Unidentified, adopt, set_aside};
 use super::throttle::Throttled;
 use super::trash::Trash;
 
@@ -86,6 +87,10 @@ pub struct ReplicaManager {
     pub(super) has_lost_logs: bool,
     /// The logs whose end was missing or damaged at the start, until they are opened.
     pub(super) short_logs: Mutex<BTreeSet<TopicPartition>>,
+    /// The open logs without a topic id that wait for a leader (`strays`).
+    pub(super) unidentified: Mutex<BTreeSet<TopicPartition>>,
+    /// The partitions that are not opened until the metadata is current; `None` if it is current (`strays`).
+    pub(super) deferred: Mutex<Option<BTreeSet<TopicPartition>>>,
     /// The last error of each log that cannot be opened.
     pub(super) open_failures: Mutex<HashMap<TopicPartition, String>>,
 }
@@ -160,6 +165,8 @@ impl ReplicaManager {
             broker_epoch: AtomicI64::new(known_epoch),
             has_lost_logs,
             short_logs: Mutex::default(),
+            unidentified: Mutex::default(),
+            deferred: Mutex::default(),
             open_failures: Mutex::default(),
         })
     }
@@ -254,13 +261,13 @@ impl ReplicaManager {
     }
 
     /// Opens a partition with the state from `spec`, then applies the state that it has afterwards. Returns `None` if
-    /// this broker has no replica of it.
+    /// this broker has no replica of it, or must not open it yet.
     pub(super) fn open_as(
         &self,
         id: &TopicPartition,
         spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
     ) -> Option<Result<Arc<Partition>, StorageError>> {
-        let ours = |spec: &PartitionSpec| spec.replicas.contains(&spec.local);
+        let ours = |spec: &PartitionSpec| spec.replicas.contains(&spec.local) && !self.defers(spec);
         let opened = self.open_blocking(spec(id).filter(ours)?);
         if let (Ok(partition), Some(newer)) = (&opened, spec(id)) {
             partition.apply(&newer, self.clock.monotonic());
@@ -271,8 +278,11 @@ impl ReplicaManager {
     fn open_log(&self, spec: &PartitionSpec, start: Option<&LogStart>) -> Result<Log, StorageError> {
         let now = self.clock.now();
         let mut is_new = !self.closed.lock().contains(&spec.id);
-        if !is_new && self.dir.topic_id(&spec.id)?.is_some_and(|id| id != spec.topic_id) {
-            // The topic was deleted and created again while this broker was offline.
+        let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
+        let unidentified = topic_id.is_none().then(|| self.decide_on(spec));
+        self.unidentified.lock().remove(&spec.id);
+        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(Unidentified::SetAside) {
+            // The topic was deleted and created again while this broker was offline, or may have been.
             set_aside(&self.dir, &spec.id)?;
             self.closed.lock().remove(&spec.id);
             is_new = true;
@@ -298,6 +308,11 @@ impl ReplicaManager {
         }
         for note in &report.notes {
             tracing::warn!(partition = %spec.id, "{note}");
+        }
+        if unidentified == Some(Unidentified::Adopt) {
+            adopt(&log, spec);
+        } else if unidentified == Some(Unidentified::Wait) {
+            self.unidentified.lock().insert(spec.id.clone());
         }
         Ok(log)
     }
@@ -523,14 +538,6 @@ fn put_or_remove(offsets: &mut Offsets, id: &TopicPartition, offset: Offset) {
     } else {
         offsets.remove(id);
     }
-}
-
-fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), StorageError> {
-    let from = dir.path_of(partition);
-    let name = format!("{partition}.{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
-    tracing::warn!(%partition, %name, "set aside a folder that is not a partition of this cluster");
-    let renamed = dir.handles().fs().rename(&from, &dir.root().join(name));
-    renamed.map_err(|source| StorageError::Io { what: "renaming", path: from, source })
 }
 
 #[cfg(test)]

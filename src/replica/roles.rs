@@ -82,8 +82,10 @@ impl ReplicaManager {
             // The partition was not used yet. It is opened as the leader's replica on first use. If no replica is
             // in sync, the next leader may be elected by the ends of the logs.
             None if leads || spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
+            None if self.defers(&spec) => return Ok(()),
             None => self.open_blocking(spec.clone())?,
         };
+        let partition = self.identify(partition, &spec)?;
         partition.apply(&spec, self.clock.monotonic());
         match partition.leader_id() {
             leader if leader == spec.local || leader < 0 => self.fetchers.leave(&spec.id),

@@ -273,7 +273,8 @@ impl World {
             return;
         }
         let forgets = forgets && up.manager.get(TOPIC, 0).is_none();
-        let partition = match up.manager.open_blocking(spec.clone()) {
+        let opened = up.manager.open_blocking(spec.clone());
+        let partition = match opened.and_then(|partition| up.manager.identify(partition, &spec)) {
             Ok(partition) => partition,
             Err(error) => return self.stop_on(id, &error),
         };

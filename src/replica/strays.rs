@@ -1,0 +1,110 @@
+//! Folders that may belong to another topic: they are renamed with the suffix `-stray`, and never removed.
+//!
+//! A folder has no topic id after a power loss, or if an old version of Apache Kafka wrote it. It may then be that of a
+//! deleted topic with the same name. Leader epochs do not show this, because they begin at 0 in each topic.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_log::{Log, LogDir, StorageError};
+
+use super::{Partition, PartitionSpec, ReplicaManager};
+
+/// What happens to a folder without a topic id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unidentified {
+    /// It gets the topic's id, because the cluster relies on this replica's records.
+    Adopt,
+    /// It is set aside, and the replica copies the leader's log.
+    SetAside,
+    /// It is kept until the partition has a leader, because the other replicas may have lost more.
+    Wait,
+}
+
+impl ReplicaManager {
+    /// Announces that the first metadata images may be outdated. Until [`ReplicaManager::end_deferring`], a folder is
+    /// only opened in the background if it has the image's topic id.
+    pub fn begin_deferring(&mut self) {
+        *self.deferred.get_mut() = Some(BTreeSet::new());
+    }
+
+    /// Returns the partitions that were left closed. Call it when the image is current, and apply their state again.
+    pub fn end_deferring(&self) -> BTreeSet<TopicPartition> {
+        self.deferred.lock().take().unwrap_or_default()
+    }
+
+    /// Returns whether a partition must stay closed until the image is current, and notes it if so.
+    pub(super) fn defers(&self, spec: &PartitionSpec) -> bool {
+        if self.deferred.lock().is_none() || !self.closed.lock().contains(&spec.id) {
+            return false;
+        }
+        let is_doubtful = self.dir.topic_id(&spec.id).is_ok_and(|id| id != Some(spec.topic_id));
+        is_doubtful && self.deferred.lock().as_mut().map(|deferred| deferred.insert(spec.id.clone())).is_some()
+    }
+
+    /// Decides on a folder without a topic id.
+    pub(super) fn decide_on(&self, spec: &PartitionSpec) -> Unidentified {
+        let may_be_eligible = self.dir.was_clean() && !self.has_lost_logs;
+        if spec.replicas == [spec.local] || spec.leader == spec.local {
+            Unidentified::Adopt
+        } else if spec.leader < 0 || !spec.replicas.contains(&spec.local) {
+            Unidentified::Wait
+        } else if may_be_eligible || spec.isr.contains(&spec.local) {
+            Unidentified::Adopt
+        } else {
+            Unidentified::SetAside
+        }
+    }
+
+    /// Decides on an open log that has waited for a leader. Returns the partition, with a new log if it was set aside.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn identify(&self, partition: Arc<Partition>, spec: &PartitionSpec) -> Result<Arc<Partition>, StorageError> {
+        let id = &spec.id;
+        if !self.unidentified.lock().contains(id) {
+            return Ok(partition);
+        }
+        match self.decide_on(spec) {
+            Unidentified::Wait => Ok(partition),
+            Unidentified::Adopt => {
+                partition.with_log(|log| adopt(log, spec));
+                self.unidentified.lock().remove(id);
+                Ok(partition)
+            }
+            Unidentified::SetAside => {
+                partition.retire();
+                partition.with_log(|log| self.dir.move_log(log, stray_path(&self.dir, id)))?;
+                if let Some(partitions) = self.open.write().get_mut(&id.topic) {
+                    partitions.remove(&id.partition);
+                }
+                self.open_blocking(spec.clone())
+            }
+        }
+    }
+}
+
+/// Writes the topic id into a log's folder. The log stays usable if that fails, as on a full disk.
+pub(super) fn adopt(log: &Log, spec: &PartitionSpec) {
+    if let Err(error) = log.set_topic_id(spec.topic_id) {
+        tracing::warn!(partition = %spec.id, %error, "could not write the topic id of a partition");
+    }
+}
+
+/// Renames the folder of a log that is not open.
+pub(super) fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), StorageError> {
+    let from = dir.path_of(partition);
+    let renamed = dir.handles().fs().rename(&from, &stray_path(dir, partition));
+    renamed.map_err(|source| StorageError::Io { what: "renaming", path: from, source })
+}
+
+/// Returns a new path for a partition's folder, and logs it.
+fn stray_path(dir: &LogDir, partition: &TopicPartition) -> PathBuf {
+    let name = format!("{partition}.{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
+    // A folder's name has at most 255 bytes.
+    let name = name.get(name.len().saturating_sub(255)..).unwrap_or(&name);
+    tracing::warn!(%partition, %name, "set aside a folder that is not a partition of this cluster, or has no topic id");
+    dir.root().join(name)
+}
