@@ -55,7 +55,9 @@ def one_round(cluster: sl.Cluster, name: str) -> None:
     admin.delete_topic(name)
 
 
-def test_memory_and_open_files_level_off(tmp_path: Path) -> None:
+def test_memory_and_open_files_level_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # glibc has an arena for each thread, and each grows to its own peak for twenty minutes, which looks like a leak.
+    monkeypatch.setenv("MALLOC_ARENA_MAX", "1")
     with sl.Cluster(tmp_path, brokers=3, isolation="process", config=SETTINGS) as cluster:
         cluster.create_topic("lasting", replication_factor=3, retention_ms=30_000)
         samples: list[list[tuple[int, int]]] = []
