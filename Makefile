@@ -23,6 +23,7 @@ BUILDER := $(VENV)/.builder
 TOOLS := $(VENV)/.tools
 INSTALLED := $(VENV)/.installed
 DEMO := $(VENV)/.demo
+QUICK := $(VENV)/quick
 JARS := .peers/lib/.complete
 CLASSES := $(CARGO_TARGET_DIR)/peers.jsa
 BIG_DATA := $(VENV)/.big-data
@@ -49,9 +50,9 @@ SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' $(WATCHDOG) --numprocesses 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
-demo: $(DEMO) ## send a year of flights through three brokers, of which one is killed half way
+demo: $(QUICK)/.complete ## send a year of flights through three brokers, of which one is killed half way
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
-	$(BIN)/strandline demo --brokers 3
+	$(QUICK)/bin/strandline demo --brokers 3
 
 # The tests in Python mostly wait, so the Rust code's tests are compiled meanwhile, with what they leave of the cores.
 test: $(TOOLS) $(DEMO) peers engines chromium ## run the tests that are not marked long, including the comparison with Apache Kafka
@@ -282,6 +283,14 @@ $(INSTALLED): $(BUILDER) $(RUST) $(PACKAGE)
 # The dependencies of the extra `demo`. The wheel itself is installed already, and pip keeps it.
 $(DEMO): $(INSTALLED)
 	$(BIN)/python -m pip install -q 'strandline[demo]' --find-links $(CARGO_TARGET_DIR)/wheels
+	touch $@
+
+# The wheel that compiles fastest, without Iceberg tables and what the tests need, in an environment of its own.
+$(QUICK)/.complete: $(BUILDER) $(RUST) $(PACKAGE)
+	rm -rf $(QUICK)
+	$(BIN)/maturin build $(LOCKED) --profile demo --no-default-features --interpreter $(BIN)/python --out $(QUICK)
+	$(BIN)/python -m venv --without-pip $(QUICK)
+	$(BIN)/python -m pip --python $(QUICK) install -q "$$(ls $(QUICK)/*.whl)[demo]"
 	touch $@
 
 $(JARS): tests/peers/pom.xml
