@@ -11,7 +11,7 @@ use super::values::{Layer, Values};
 use super::{broker, client, client_metrics, group, listener, security, tiered, topic};
 
 /// Why a build without the feature `iceberg` has no tables.
-pub(crate) const WITHOUT_ICEBERG: &str =
+pub const WITHOUT_ICEBERG: &str =
     "this program was built without Iceberg tables: install it again without --no-default-features";
 
 /// Checks the rules for the scope of the configuration.
