@@ -94,7 +94,7 @@ soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete ## run wh
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py || status=1; \
 	$(PYTEST) -m '(soak or long) and not alone' --timeout 3000 --numprocesses $(JOBS) --dist loadfile || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
-	$(MAKE) --no-print-directory --keep-going doc macos test-portable licenses workflows || status=1; \
+	$(MAKE) --no-print-directory --keep-going demo doc macos test-portable licenses workflows || status=1; \
 	wait $$churn || status=1; \
 	$(PYTEST) -m 'long and alone' --timeout 3000 || status=1; \
 	exit $$status
