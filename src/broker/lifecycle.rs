@@ -7,12 +7,13 @@
 //! stops          after a controlled shutdown: it waits until other brokers lead its partitions
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
-//! again.
+//! again. A broker whose disk hangs requests to be fenced: it cannot learn of new partitions, or of other leaders.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_config::listener::{self, Role};
@@ -46,6 +47,8 @@ const RECOVERING: Duration = Duration::from_millis(200);
 const ELECTION: Duration = Duration::from_millis(1500);
 /// How long a stopping broker waits until others lead its partitions.
 const LEAVING: Duration = Duration::from_secs(10);
+/// After this time in one write of the metadata log, the disk counts as hanging.
+const HANGING: Duration = Duration::from_secs(10);
 
 /// The registration of this start of the broker.
 #[derive(Debug)]
@@ -61,6 +64,10 @@ pub(super) struct Lifecycle {
     leaves: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     recovers: AtomicBool,
+    /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
+    awaited_write: Mutex<Option<(u64, Duration)>>,
+    /// Whether the disk hung at the last heartbeat.
+    hangs: AtomicBool,
 }
 
 impl Broker {
@@ -118,6 +125,8 @@ impl Lifecycle {
             hurry: Notify::new(),
             leaves: AtomicBool::new(false),
             recovers: AtomicBool::new(false),
+            awaited_write: Mutex::default(),
+            hangs: AtomicBool::new(false),
         }
     }
 
@@ -245,7 +254,7 @@ impl Lifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            want_fence: !knows_itself,
+            want_fence: !knows_itself || self.disk_hangs(),
             want_shut_down,
             reports_log_ends: true,
             log_ends: if knows_itself { self.log_ends() } else { Vec::new() },
@@ -265,6 +274,20 @@ impl Lifecycle {
             },
             Err(code) => Err(Refusal::new(code, "no controller answered a heartbeat")),
         }
+    }
+
+    /// Returns whether the metadata log has waited too long for one write. The active controller cannot fence itself then.
+    fn disk_hangs(&self) -> bool {
+        let now = self.node.socket_clock.monotonic();
+        let write = self.metadata.controller.awaited_write().filter(|_| !self.metadata.is_active_controller());
+        let mut awaited = self.awaited_write.lock();
+        *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
+        let hangs = awaited.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGING);
+        if !self.hangs.swap(hangs, Ordering::Relaxed) && hangs {
+            let seconds = HANGING.as_secs();
+            tracing::error!("a write to the disk has not ended after {seconds} s: this broker is fenced until it does");
+        }
+        hangs
     }
 
     /// Returns where the logs of this broker's partitions without a leader end.

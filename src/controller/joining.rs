@@ -299,9 +299,9 @@ impl Core {
 
 fn lost_its_log_dir(id: NodeId, old: Uuid, new: Uuid) -> Refusal {
     let sentence = format!(
-        "voter {id} has lost its votes, because its directory id changed from {old} to {new}: remove it with \
-         `strandline cluster remove-voter --controller-id {id} --controller-directory-id {old}`, after which it joins \
-         as an observer"
+        "voter {id} has lost its votes, because its directory id changed from {old} to {new}: unless it is a voter \
+         again within a minute, remove it with `strandline cluster remove-voter --controller-id {id} \
+         --controller-directory-id {old}`, after which it joins as an observer"
     );
     Refusal::new(ErrorCode::INVALID_VOTER_KEY, sentence)
 }

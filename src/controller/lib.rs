@@ -255,6 +255,11 @@ impl Controller {
         }
     }
 
+    /// Returns the number of the disk operation that the metadata log waits for, if there is one.
+    pub fn awaited_write(&self) -> Option<u64> {
+        Some(self.core.store.awaited.load(std::sync::atomic::Ordering::Relaxed)).filter(|number| *number != 0)
+    }
+
     /// Returns the quorum's leader and its term.
     pub fn leader(&self) -> watch::Receiver<Leadership> {
         self.core.leadership.subscribe()

@@ -110,7 +110,10 @@ impl Peers {
     /// Records whether this node has resigned as the leader.
     pub(super) fn set_resigned(&self, resigned: bool) {
         if !self.resigned.swap(resigned, Ordering::Relaxed) && resigned {
-            tracing::warn!(node = self.us.id, "resigning as the quorum's leader: no majority of the voters responds");
+            tracing::warn!(
+                node = self.us.id,
+                "resigning as the quorum's leader: no majority of the voters responds, or this node's disk hangs"
+            );
         }
     }
 

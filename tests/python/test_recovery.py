@@ -5,13 +5,13 @@ import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import confluent_kafka
 import pytest
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from kafka import KafkaAdminClient, TopicPartition
 
 import strandline as sl
@@ -22,11 +22,14 @@ SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
 NOT_ENOUGH_REPLICAS = 19
 KAFKA_STORAGE_ERROR = 56
 SLOW_SYNCS = """
+#include <stdio.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 static int slowly(long call, int file) {
     if (access(SWITCH, F_OK) == 0) usleep(200000);
-    while (access(SWITCH "/.", F_OK) == 0) usleep(10000);
+    char own[4096];
+    snprintf(own, sizeof own, SWITCH "-%d", getpid());
+    while (access(SWITCH "/.", F_OK) == 0 || access(own, F_OK) == 0) usleep(10000);
     return syscall(call, file);
 }
 int fsync(int file) { return slowly(SYS_fsync, file); }
@@ -183,7 +186,10 @@ def test_the_cluster_goes_on_if_nothing_reaches_its_controller(tmp_path: Path) -
 
 @pytest.fixture
 def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a path: while it exists, each sync of broker processes takes 200 ms. While it is a folder, they hang."""
+    """Return a path: while it exists, each sync of broker processes takes 200 ms. While it is a folder, they hang.
+
+    Those of one process hang while the path with `-PID` exists.
+    """
     if shutil.which("cc") is None:
         pytest.skip("the slow disk needs a C compiler")
     switch, library = tmp_path / "slow", tmp_path / "slow.so"
@@ -222,6 +228,25 @@ def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path
         cluster.brokers[victim].kill()
         assert victim not in [cluster.wait_leader("three", index, not_in={victim}, timeout=20) for index in range(3)]
         switch.unlink()
+
+
+@pytest.mark.parametrize("is_active", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(tmp_path: Path, switch: Path, is_active: bool) -> None:
+    with processes(tmp_path / "data") as cluster:
+        cluster.wait_healthy()
+        victim = cluster.brokers[(active_controller(cluster) + (not is_active)) % 3]
+        others = ",".join(it for at, it in enumerate(cluster.bootstrap_servers.split(",")) if at != victim.id)
+        admin = AdminClient({"bootstrap.servers": others, "log_level": 0})
+        hangs = Path(f"{switch}-{victim.pid}")
+        hangs.touch()
+        try:
+            created = admin.create_topics([NewTopic("three", 3, 3)])
+            until("the others lead", lambda: victim.id not in admin.list_topics(timeout=30).brokers)
+            assert any("this broker is fenced until it does" in line for line in victim.log)
+        finally:
+            hangs.unlink()
+        wait(created.values(), 60)
+        cluster.wait_healthy()
 
 
 def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: sl.Cluster) -> None:
