@@ -31,7 +31,6 @@ FIRST = (
     ("python/test_demo.py",),
     ("python/test_crash.py",),
     ("python/test_notebooks.py",),
-    ("peers/test_streams.py",),
 )
 RANKS = {f"tests/{file}": rank for rank, files in enumerate(FIRST) for file in files}
 

@@ -76,6 +76,20 @@ def three(folder: Path) -> Iterator[KafkaCluster]:
     cluster.stop()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
+    """Stop the three brokers after their last test, because even idle they take a sixth of a core."""
+    cluster = (getattr(item, "funcargs", None) or {}).get("three")
+    try:
+        return (yield)
+    finally:
+        if isinstance(cluster, KafkaCluster):
+            later = item.session.items[item.session.items.index(item) + 1 :]
+            peers = (it for it in later if it.path.parent == item.path.parent)
+            if not any("three" in getattr(it, "fixturenames", ()) for it in peers):
+                cluster.stop()
+
+
 @pytest.fixture(scope="session")
 def s3(folder: Path) -> Iterator[Seaweed]:
     """A running S3 store with an Iceberg catalog."""

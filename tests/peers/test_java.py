@@ -5,6 +5,8 @@ import re
 import threading
 from pathlib import Path
 
+import pytest
+
 from support.compare import Stage, Transcript, side_by_side
 from support.tools import Ran, Tools
 from support.topics import create, fill
@@ -165,6 +167,7 @@ def test_performance_tools(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
+@pytest.mark.long
 @side_by_side
 def test_verifiable_tools(bootstrap: str, tools: Tools) -> Transcript:
     create(bootstrap, "jver", 2)

@@ -5,6 +5,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 
+import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
@@ -73,6 +74,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     return counts
 
 
+@pytest.mark.long
 @side_by_side
 def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools) -> Transcript:
     # The tasks of the killed process are free when its session has ended.

@@ -69,10 +69,10 @@ def test_a_missing_docstring_is_found() -> None:
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     pytest.importorskip("mypy")
     # Libraries that are imported only for type checking, and have no types of their own; aliases of a
-    # `Literal`, which stubtest takes for a union; and the modules that import Ray or Spark.
+    # `Literal`, which stubtest takes for a union; the modules that import Ray or Spark; and cached functions.
     allowed = tmp_path / "allowed"
     names = r"\w+\.(dask|pandas|pyarrow|pc)|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
-    allowed.write_text(rf"strandline\.({names})")
+    allowed.write_text(rf"strandline\.({names}|_callers\.(_steps|calls))")
     checked = subprocess.run(
         [sys.executable, "-m", "mypy.stubtest", "strandline", "--mypy-config-file", PYPROJECT, "--allowlist", allowed],
         capture_output=True,
