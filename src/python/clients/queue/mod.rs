@@ -343,7 +343,7 @@ struct Held {
     decided: Mutex<Option<Decision>>,
     /// Whether it was rejected, and the broker learns that only after its dead letter is written.
     awaits_letter: AtomicBool,
-    /// Whether a thread or a task that had it has ended with an exception that nobody has caught.
+    /// Whether a thread or a task that had it has ended with an uncaught exception.
     has_failed: AtomicBool,
 }
 
