@@ -54,13 +54,14 @@ demo: $(QUICK)/.complete ## send a year of flights through three brokers, of whi
 	@echo "demo: this build is not optimized, so its rates are a fraction of those of pip install ."
 	$(QUICK)/bin/strandline demo --brokers 3
 
-# The tests in Python mostly wait, so the Rust code's tests are compiled meanwhile, with what they leave of the cores.
+# The tests in Python mostly wait, so the Rust code's tests are compiled meanwhile, with what they leave of the cores. Two
+# of those take a minute each, and run in full only in `make test-rust` and `make soak`.
 test: $(TOOLS) $(DEMO) peers engines chromium ## run the tests that are not marked long, including the comparison with Apache Kafka
 	nice -n 19 cargo test $(LOCKED) $(ALL) --no-run & compiler=$$!; \
 	$(SIDE_BY_SIDE) || { kill $$compiler; exit 1; }; \
 	wait $$compiler
 	$(PYTEST) -m 'alone and not long'
-	$(MAKE) --no-print-directory test-rust
+	$(MAKE) --no-print-directory test-rust STRANDLINE_STORMS=25 SKIP='--skip a_thousand_brokers_on_disk'
 
 # The tests of whole behaviours mostly wait, so those of the crates run meanwhile.
 test-rust: export RUST_TEST_THREADS ?= 3
@@ -68,7 +69,7 @@ test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: ## run the tests of the Rust code
 	cargo test $(LOCKED) $(ALL) --no-run
-	cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast & whole=$$!; \
+	cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP) & whole=$$!; \
 	cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || { wait $$whole; exit 1; }; \
 	wait $$whole
 
