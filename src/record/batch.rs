@@ -278,7 +278,7 @@ impl<'a> Batch<'a> {
     /// Computes the CRC-32C of the bytes.
     #[inline]
     pub fn compute_crc(&self) -> u32 {
-        crc32c::crc32c(&self.bytes[ATTRIBUTES_AT..])
+        crc_fast::crc32_iscsi(&self.bytes[ATTRIBUTES_AT..])
     }
 
     /// Checks the CRC.
@@ -443,7 +443,7 @@ pub(super) fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
 
 /// Computes the CRC and writes it into the header.
 pub(super) fn seal(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    let crc = crc_fast::crc32_iscsi(&batch[ATTRIBUTES_AT..]);
     put(batch, CRC_AT, &crc.to_be_bytes());
 }
 
@@ -458,6 +458,15 @@ mod tests {
             builder.append(7, None, Some(value.as_bytes()), std::iter::empty());
         }
         builder.build().unwrap()
+    }
+
+    #[test]
+    fn the_checksum_is_crc32c_at_any_length_and_address() {
+        let bytes: Vec<u8> = (0..70_000u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        for (start, length) in (0..2_000).chain([16_384, 65_537]).map(|length| (length % 67, length)) {
+            let part = &bytes[start..start + length];
+            assert_eq!(crc_fast::crc32_iscsi(part), crc32c::crc32c(part), "{length} bytes at {start}");
+        }
     }
 
     #[test]
