@@ -170,7 +170,7 @@ impl JsonBuilder {
     fn with_purpose(schema: SchemaRef, purpose: Purpose) -> JsonBuilder {
         let plain = match purpose {
             Purpose::Columns(inferred) => Plain::new(&schema, inferred),
-            Purpose::Exact(inferred) => Plain::new(&schema, inferred).map(Plain::exact),
+            Purpose::Exact(inferred) => Plain::exact(&schema, inferred),
             Purpose::Kinds(_) => None,
         };
         JsonBuilder {

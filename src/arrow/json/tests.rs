@@ -73,7 +73,76 @@ fn any_value() -> impl Strategy<Value = String> {
     ]
 }
 
+/// Decodes values with the decoder of plain objects or without it. Returns all results as text, because NaN differs from itself.
+fn results(schema: &SchemaRef, inferred: Inferred, values: &[String], is_plain: bool) -> String {
+    let mut builder = JsonBuilder::new(schema.clone(), inferred);
+    assert!(builder.plain.is_some());
+    if !is_plain {
+        builder.plain = None;
+    }
+    values.iter().for_each(|value| builder.push(Some(value.as_bytes())));
+    let decoded = builder.finish().unwrap();
+    let bad: Vec<_> = decoded.bad.iter().map(|bad| (bad.row, described(&bad.reason))).collect();
+    format!("{:?}", (decoded.columns, bad, decoded.left_out))
+}
+
+/// Structs of one to three fields, nested with lists.
+fn any_struct() -> impl Strategy<Value = DataType> {
+    let of = |types: Vec<DataType>| {
+        DataType::Struct(
+            types.into_iter().zip(["a", "b", "é"]).map(|(kind, name)| Field::new(name, kind, true)).collect(),
+        )
+    };
+    let flat = [DataType::Int64, DataType::Float64, DataType::Utf8, DataType::Boolean, DataType::Null];
+    let nested = prop::sample::select(flat.to_vec()).prop_recursive(3, 8, 3, move |inner| {
+        let lists = inner.clone().prop_map(|item| DataType::new_list(item, true));
+        prop_oneof![lists, prop::collection::vec(inner, 1..4).prop_map(of)]
+    });
+    prop::collection::vec(nested, 1..4).prop_map(of)
+}
+
+/// Values of a type, of which a few are null, lack fields, have others, or do not fit.
+fn value_of(kind: &DataType) -> BoxedStrategy<String> {
+    let fitting = match kind {
+        DataType::Int64 => (any::<i64>(), 0..64u32).prop_map(|(number, by)| (number >> by).to_string()).boxed(),
+        DataType::Float64 => (-1e4..1e4f64).prop_map(|number| format!("{number:.2}")).boxed(),
+        DataType::Utf8 => "[a\"\né]{0,40}".prop_map(|text| serde_json::to_string(&text).unwrap()).boxed(),
+        DataType::Boolean => any::<bool>().prop_map(|it| it.to_string()).boxed(),
+        DataType::List(item) => (prop::collection::vec(value_of(item.data_type()), 0..3), ", ?")
+            .prop_map(|(items, comma)| format!("[{}]", items.join(&comma)))
+            .boxed(),
+        DataType::Struct(fields) => {
+            let field = |field: &Arc<Field>| {
+                let name = prop_oneof![60 => Just(field.name().clone()), 1 => "[abx]"];
+                let text = (name, value_of(field.data_type())).prop_map(|(name, value)| format!("\"{name}\":{value}"));
+                prop::option::weighted(0.9, text)
+            };
+            let fields: Vec<_> = fields.iter().map(field).collect();
+            fields.prop_map(|fields| format!("{{{}}}", Vec::from_iter(fields.into_iter().flatten()).join(","))).boxed()
+        }
+        _ => Just("null".to_owned()).boxed(),
+    };
+    prop_oneof![60 => fitting, 6 => Just("null".to_owned()), 1 => any_value()].boxed()
+}
+
+#[test]
+fn nested_objects_need_no_tape() {
+    let value = r#"{"user": {"name": "a", "visits": [{"at": 1}, null]}, "tags": [["x"], []]}"#;
+    let mut builder = JsonBuilder::new(Arc::new(infer([value])), Inferred::Fields);
+    assert!(builder.push_plain(value.as_bytes()));
+}
+
 proptest! {
+    #[test]
+    fn nested_plain_objects_are_decoded_like_all_others(
+        (kind, values) in any_struct().prop_flat_map(|kind| (Just(kind.clone()), prop::collection::vec(value_of(&kind), 0..10))),
+        inferred in prop::sample::select(vec![Inferred::No, Inferred::Types, Inferred::Fields]),
+    ) {
+        let DataType::Struct(fields) = kind else { unreachable!() };
+        let schema = Arc::new(Schema::new(fields));
+        prop_assert_eq!(results(&schema, inferred, &values, true), results(&schema, inferred, &values, false));
+    }
+
     #[test]
     fn plain_objects_are_decoded_like_all_others(
         rows in prop::collection::vec(
@@ -93,19 +162,7 @@ proptest! {
             format!("{{{}}}{}", fields.join(","), if end.len() > 1 { end } else { "" })
         });
         let values: Vec<String> = values.collect();
-        let decode = |is_plain: bool| {
-            let mut builder = JsonBuilder::new(schema.clone(), inferred);
-            assert!(builder.plain.is_some());
-            if !is_plain {
-                builder.plain = None;
-            }
-            values.iter().for_each(|value| builder.push(Some(value.as_bytes())));
-            let decoded = builder.finish().unwrap();
-            let bad: Vec<_> = decoded.bad.iter().map(|bad| (bad.row, described(&bad.reason))).collect();
-            (decoded.columns, bad, decoded.left_out)
-        };
-        // NaN differs from itself.
-        prop_assert_eq!(format!("{:?}", decode(true)), format!("{:?}", decode(false)), "{:?}", values);
+        prop_assert_eq!(results(&schema, inferred, &values, true), results(&schema, inferred, &values, false));
     }
 }
 

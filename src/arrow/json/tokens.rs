@@ -58,7 +58,14 @@ impl<'a> Value<'a> {
         loop {
             let rest = self.rest();
             let end = quote_or_backslash(rest)?;
-            into.extend_from_slice(&rest[..end]);
+            match rest.first_chunk::<32>() {
+                // A copy of a fixed size needs no call.
+                Some(short) if end <= short.len() => {
+                    into.extend_from_slice(short);
+                    into.truncate(into.len() - short.len() + end);
+                }
+                _ => into.extend_from_slice(&rest[..end]),
+            }
             self.at += end + 1;
             if rest[end] == b'"' {
                 return Some(());
@@ -106,24 +113,37 @@ impl<'a> Value<'a> {
     pub(super) fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
         let sign = usize::from(rest.first() == Some(&b'-'));
-        let (mut end, mut number) = (sign, 0i64);
+        let digits = Digits::of(&rest[sign..]);
+        let (mut end, mut number) = (sign + digits.count, digits.number());
         while let Some(digit @ 0..=9) = rest.get(end).map(|byte| byte.wrapping_sub(b'0')) {
             number = number.wrapping_mul(10).wrapping_add(i64::from(digit));
             end += 1;
         }
-        let is_usual = (1..=18).contains(&(end - sign)) && (end == 1 || rest[sign] != b'0');
-        (is_usual && matches!(rest.get(end), Some(b',' | b'}'))).then(|| {
+        let is_usual = (1..=18).contains(&(end - sign)) && ((end == 1) | (rest[sign] != b'0'));
+        (is_usual && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
             self.at += end;
             if sign == 1 { -number } else { number }
         })
     }
 
-    /// Checks and skips a value that is inside `depth` lists and objects of a field.
     #[inline]
+    fn skip_number(&mut self) -> Option<()> {
+        let rest = self.rest();
+        // The first byte is a digit or the sign.
+        let end = 1 + Digits::of(rest.get(1..)?).count;
+        if rest.get(end) == Some(&b',') {
+            self.at += end;
+            return Some(());
+        }
+        self.number().map(drop)
+    }
+
+    /// Checks and skips a value that is inside `depth` lists and objects of a field.
+    #[inline(always)]
     pub(super) fn skip(&mut self, depth: usize) -> Option<()> {
         match self.token()? {
             b'"' => self.skip_text(),
-            b'-' | b'0'..=b'9' => self.number().map(drop),
+            b'-' | b'0'..=b'9' => self.skip_number(),
             b't' => self.literal("true"),
             b'f' => self.literal("false"),
             b'n' => self.literal("null"),
@@ -167,6 +187,36 @@ impl<'a> Value<'a> {
     }
 }
 
+/// The digits at the start of eight bytes. They are read as one number, because the processor cannot predict where a loop over
+/// them would end.
+struct Digits {
+    /// The value of each digit in a byte, the first one in the lowest.
+    values: u64,
+    count: usize,
+}
+
+impl Digits {
+    const ONES: u64 = u64::MAX / 0xFF;
+
+    /// Finds none in fewer than eight bytes.
+    #[inline]
+    fn of(bytes: &[u8]) -> Digits {
+        let values = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first)) ^ (Self::ONES * 0x30);
+        // The lowest bit that is set is in the first byte above 9.
+        let others = (values.wrapping_add(Self::ONES * 0x76) | values) & (Self::ONES << 7);
+        Digits { values, count: others.trailing_zeros() as usize / 8 }
+    }
+
+    /// Joins the digits to pairs, those to groups of four, and those to the number.
+    #[inline]
+    fn number(&self) -> i64 {
+        let digits = self.values.unbounded_shl(64 - 8 * self.count as u32);
+        let pairs = (digits * 10 + (digits >> 8)) & 0x00FF_00FF_00FF_00FF;
+        let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_FFFF_0000_FFFF;
+        ((fours & 0xFFFF) * 10_000 + (fours >> 32)) as i64
+    }
+}
+
 /// Returns the position of the first quote or backslash. Most texts are so short that calling `memchr2` costs more than
 /// its search, so the first 16 bytes are searched as one number.
 #[inline]
@@ -188,17 +238,17 @@ fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
 #[derive(Default)]
 pub(super) struct Lead {
     bytes: Vec<u8>,
-    /// The first 16 of them as a number, and the mask of its bits.
-    first: (u128, u128),
+    /// The first 32 of them, and 0xFF for each.
+    first: [u8; 32],
+    mask: [u8; 32],
 }
 
 impl Lead {
     pub(super) fn set(&mut self, bytes: &[u8]) {
-        let (mut first, mut mask) = ([0; 16], [0; 16]);
-        let length = bytes.len().min(first.len());
-        first[..length].copy_from_slice(&bytes[..length]);
-        mask[..length].fill(0xFF);
-        self.first = (u128::from_le_bytes(first), u128::from_le_bytes(mask));
+        let length = bytes.len().min(self.first.len());
+        self.first[..length].copy_from_slice(&bytes[..length]);
+        self.mask = [0; 32];
+        self.mask[..length].fill(0xFF);
         bytes.clone_into(&mut self.bytes);
     }
 
@@ -206,8 +256,11 @@ impl Lead {
     #[inline]
     pub(super) fn skip(&self, value: &mut Value<'_>) -> bool {
         let rest = value.rest();
-        let is_next = match rest.first_chunk::<16>() {
-            Some(next) if self.bytes.len() <= next.len() => u128::from_le_bytes(*next) & self.first.1 == self.first.0,
+        let is_next = match rest.first_chunk::<32>() {
+            // The compiler makes a few vector instructions of this.
+            Some(next) if self.bytes.len() <= next.len() => {
+                (0..next.len()).fold(0, |differs, at| differs | ((next[at] ^ self.first[at]) & self.mask[at])) == 0
+            }
             _ => rest.starts_with(&self.bytes),
         };
         value.at += if is_next { self.bytes.len() } else { 0 };
@@ -228,11 +281,24 @@ mod tests {
         }
 
         #[test]
-        fn a_short_integer_is_what_rust_parses(text in "-?[0-9]{0,20}[,}.e]") {
-            if let Some(number) = (Value { text: &text, at: 0 }).short_integer() {
-                prop_assert_eq!(number.to_string(), &text[..text.len() - 1]);
-                prop_assert!(!text.ends_with(['.', 'e']));
-            }
+        fn a_short_integer_is_what_rust_parses(digits in "-?[0-9]{0,20}", after in "[,}.e/:é][0-9,é]{0,9}") {
+            let is_short = digits.trim_start_matches('-').len() <= 18 && after.starts_with([',', '}']);
+            let expected = digits.parse::<i64>().ok().filter(|number| is_short && number.to_string() == digits);
+            prop_assert_eq!((Value { text: &format!("{digits}{after}"), at: 0 }).short_integer(), expected);
+        }
+
+        #[test]
+        fn a_number_is_skipped_as_far_as_it_is_read(text in "[-0-9][0-9]{0,10}[-+.e,/:é0-9]{0,12}") {
+            let (mut skipping, mut reading) = (Value { text: &text, at: 0 }, Value { text: &text, at: 0 });
+            prop_assert_eq!((skipping.skip(0), skipping.at), (reading.number().map(drop), reading.at));
+        }
+
+        #[test]
+        fn a_lead_is_skipped_only_if_it_is_next(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
+            let mut known = Lead::default();
+            known.set(before.as_bytes());
+            known.set(lead.as_bytes());
+            prop_assert_eq!(known.skip(&mut Value { text: &text, at: 0 }), text.starts_with(&lead));
         }
 
         #[test]
