@@ -133,6 +133,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                     return false;
                 }
                 now = clock.now();
+                bulk.adjust_batch_size();
             }
             let number = first + row as u64;
             let sent = match made {

@@ -161,6 +161,8 @@ pub struct ProducerConfig {
     pub idempotent: bool,
     /// `batch.size`, in bytes.
     pub batch_size: usize,
+    /// Whether a large table may have larger batches: `batch.size` is not set.
+    pub may_grow: bool,
     /// `linger.ms`
     pub linger: Duration,
     /// `buffer.memory`, in bytes.
@@ -213,6 +215,7 @@ impl ProducerConfig {
             },
             idempotent: rules::idempotence(values),
             batch_size: values.get(producer::BATCH_SIZE) as usize,
+            may_grow: !values.is_set(producer::BATCH_SIZE),
             linger: ms(values.get(producer::LINGER_MS)),
             buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,
             max_block: ms(values.get(producer::MAX_BLOCK_MS)),

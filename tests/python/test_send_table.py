@@ -7,6 +7,7 @@ import re
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import duckdb
 import pandas as pd
@@ -211,6 +212,33 @@ def test_a_table_larger_than_the_buffer_is_waited_for(cluster: sl.Cluster, topic
         sent = producer.send_table(topic.name, reader, value="v")
     assert sent.partitions == {0: SentPartition(20_000, 0, 19_999)}
     assert topic.record_count == 20_000
+
+
+@pytest.mark.parametrize(
+    ("of_topic", "of_producer", "may_describe", "largest"),
+    [
+        ({}, {}, True, 256 << 10),
+        ({"max_message_bytes": 200_000}, {"acks": 1}, True, 50_000),
+        ({"max_message_bytes": 20_000}, {"acks": 1}, True, 16_384),
+        ({}, {"batch_size": 16_384}, True, 16_384),
+        ({}, {}, False, 16_384),
+    ],
+)
+def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
+    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
+) -> None:
+    values = [f"{number:01000}" for number in range(8_000)]
+    with sl.Cluster() as cluster:
+        topic, broker = cluster.create_topic("large", partitions=1, **of_topic), cluster.brokers[0]
+        if not may_describe:
+            broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
+        broker.record_requests()
+        with cluster.producer(buffer_memory=2 << 20, linger_ms=10_000, **of_producer) as producer:
+            producer.send_table(topic.name, pa.table({"v": values}), value="v")
+        assert topic.to_pyarrow(value="utf8")["value"].to_pylist() == values
+        batches = [request for request in broker.requests() if request.api == "Produce"]
+    assert not any(batch.error for batch in batches)
+    assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= largest
 
 
 @pytest.mark.parametrize("rows", [0, 1])

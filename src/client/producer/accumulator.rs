@@ -45,6 +45,8 @@ pub struct Accumulator {
     clock: SharedClock,
     topics: RwLock<HashMap<Arc<str>, Arc<TopicQueues>>>,
     memory: Memory,
+    /// `batch.size`, or the larger size that the batches of a table have had.
+    largest_batch: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
     listed: Mutex<Vec<Arc<PartitionQueue>>>,
     /// Wakes the sender.
@@ -124,6 +126,7 @@ impl Accumulator {
             transactional.map(|(id, timeout_ms)| Arc::new(Transactions::new(id, *timeout_ms, &config, seed)));
         let memory = Memory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
         Accumulator {
+            largest_batch: AtomicUsize::new(config.batch_size),
             config,
             clock,
             topics: RwLock::default(),
@@ -144,7 +147,10 @@ impl Accumulator {
     pub fn append(&self, record: &Record<'_>, view: impl Fn() -> Option<Arc<TopicView>>) -> Result<Delivery, Refused> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
-        self.append_to_topic(topic, record, view, |batch, index, timestamp| batch.delivery(index, timestamp))
+        let batch_size = self.config.batch_size;
+        self.append_to_topic(topic, record, batch_size, view, |batch, index, timestamp| {
+            batch.delivery(index, timestamp)
+        })
     }
 
     /// Returns the queues of a known topic: see [`Accumulator::append_to_topic`].
@@ -159,13 +165,14 @@ impl Accumulator {
         }
     }
 
-    /// Like [`Accumulator::append`], for a topic that was looked up before. `taken` is called under the partition's
-    /// lock with the batch, the record's index in it and its timestamp.
+    /// Like [`Accumulator::append`], for a topic that was looked up before, and batches of `batch_size` bytes. `taken` is
+    /// called under the partition's lock with the batch, the record's index in it and its timestamp.
     #[inline]
     pub(crate) fn append_to_topic<T>(
         &self,
         topic: &TopicQueues,
         record: &Record<'_>,
+        batch_size: usize,
         view: impl Fn() -> Option<Arc<TopicView>>,
         taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
     ) -> Result<T, Refused> {
@@ -196,19 +203,6 @@ impl Accumulator {
                 return Err(Refused::Never(ClientError::invalid(sentence)));
             }
         };
-        self.append_to(topic, queue, record, timestamp, bound, taken)
-    }
-
-    #[inline]
-    fn append_to<T>(
-        &self,
-        topic: &TopicQueues,
-        queue: &Arc<PartitionQueue>,
-        record: &Record<'_>,
-        timestamp: Timestamp,
-        bound: usize,
-        taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
-    ) -> Result<T, Refused> {
         let mut inner = queue.inner.lock();
         // The transaction may have been closed since the first check.
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
@@ -216,12 +210,12 @@ impl Accumulator {
             drop(inner);
             return Err(Refused::Never(transactions.refusal()));
         }
-        if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, self.config.batch_size)) {
+        if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, batch_size)) {
             if let Some(full) = inner.open.take() {
                 inner.full.push_back(full);
                 self.wake.notify_one();
             }
-            inner.open = Some(self.begin(topic, queue, bound)?);
+            inner.open = Some(self.begin(topic, queue, bound, batch_size)?);
             if !std::mem::replace(&mut inner.listed, true) {
                 self.listed.lock().push(queue.clone());
                 self.wake.notify_one();
@@ -238,7 +232,7 @@ impl Accumulator {
         }
         open.delivery.set_records(index as u32 + 1);
         let taken = taken(&open.delivery, index as u32, timestamp);
-        if open.builder.is_full(self.config.batch_size)
+        if open.builder.is_full(batch_size)
             && let Some(full) = inner.open.take()
         {
             inner.full.push_back(full);
@@ -248,8 +242,15 @@ impl Accumulator {
     }
 
     #[cold]
-    fn begin(&self, topic: &TopicQueues, queue: &PartitionQueue, bound: usize) -> Result<Waiting, Refused> {
-        let size = self.config.batch_size.max(bound + strandline_record::HEADER_LEN);
+    fn begin(
+        &self,
+        topic: &TopicQueues,
+        queue: &PartitionQueue,
+        bound: usize,
+        batch_size: usize,
+    ) -> Result<Waiting, Refused> {
+        self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
+        let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // The open batches need not wait for more records, because none can be added for now.
             self.wake.notify_one();
@@ -365,7 +366,7 @@ impl Accumulator {
     pub(crate) fn in_a_hurry(&self) -> bool {
         self.hurry.load(Ordering::Acquire) > 0
             || self.closed.load(Ordering::Acquire)
-            || self.memory.used.load(Ordering::Acquire) + self.config.batch_size > self.memory.limit
+            || self.memory.used.load(Ordering::Acquire) + self.largest_batch.load(Ordering::Acquire) > self.memory.limit
     }
 
     /// Lets all batches be sent without waiting for `linger.ms` until the guard is dropped.

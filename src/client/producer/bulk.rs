@@ -16,6 +16,7 @@ use std::time::Duration;
 use strandline_common::ids::Offset;
 
 use super::accumulator::{Hurry, Patience, Refused, TopicQueues};
+use super::batch_size::BatchSize;
 use super::delivery::BatchDelivery;
 use super::{Producer, Record};
 use crate::{ClientError, Result};
@@ -34,6 +35,7 @@ pub struct Bulk<'a> {
     /// A quota makes the sending slower, and does not fail records.
     _patience: Patience<'a>,
     runs: Runs,
+    batch_size: BatchSize,
 }
 
 /// The results of the records.
@@ -62,6 +64,8 @@ struct Runs {
     /// The newest batch of each partition.
     open: Vec<Option<Run>>,
     closed: Vec<Run>,
+    /// The number of batches so far.
+    begun: usize,
     /// Empty lists for reuse.
     spare: Vec<Vec<(u32, u32)>>,
     report: BulkReport,
@@ -88,8 +92,8 @@ impl<'a> Bulk<'a> {
             transactions.check_accepts()?;
         }
         let (runs, _patience) = (Runs::default(), producer.accumulator.patience());
-        let topic = topic.clone();
-        Ok(Bulk { producer, topic, queues, learnt: false, full_since: None, hurry: None, _patience, runs })
+        let (topic, batch_size) = (topic.clone(), BatchSize::new(&producer.config));
+        Ok(Bulk { producer, topic, queues, learnt: false, full_since: None, hurry: None, _patience, runs, batch_size })
     }
 
     /// Returns the topic.
@@ -132,9 +136,10 @@ impl<'a> Bulk<'a> {
 
     #[inline]
     fn append(&mut self, number: u64, record: &Record<'_>) -> std::result::Result<(), Refused> {
-        let Bulk { producer, topic, queues, runs, .. } = self;
+        let Bulk { producer, topic, queues, runs, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
-        producer.accumulator.append_to_topic(queues, record, view, |batch, index, _| runs.note(batch, index, number))
+        let taken = |batch: &Arc<BatchDelivery>, index, _| runs.note(batch, index, number);
+        producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
     }
 
     #[cold]
@@ -226,6 +231,11 @@ impl<'a> Bulk<'a> {
         }
     }
 
+    /// Lets the batches grow if the table is large. Never waits.
+    pub fn adjust_batch_size(&mut self) {
+        self.batch_size.adjust(self.producer, &self.topic, self.queues.partition_count(), self.runs.begun);
+    }
+
     /// Collects the results of the batches that are done. Never waits.
     pub fn harvest(&mut self) {
         self.learnt = false;
@@ -296,6 +306,7 @@ impl Runs {
         if self.open.len() <= at {
             self.open.resize_with(at + 1, || None);
         }
+        self.begun += 1;
         let mut records = self.spare.pop().unwrap_or_default();
         records.push((index, 0));
         let before = self.open[at].replace(Run { batch: batch.clone(), first: number, records });

@@ -18,6 +18,7 @@
 
 #[doc(hidden)]
 pub mod accumulator;
+mod batch_size;
 pub mod bulk;
 #[doc(hidden)]
 pub mod coordinator;
