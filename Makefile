@@ -124,17 +124,16 @@ fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	$(BIN)/ruff check --fix $(PY)
 	$(BIN)/ruff format $(PY)
 
-# Builds the wheel in the release profile, and replaces the one that the tests use.
+# The wheel that users get replaces the one of the tests, until they run again.
 bench: $(TOOLS) peers ## measure this broker and Apache Kafka: writes the tables in docs/benchmarks.md
-	cargo build --release --bin strandline
-	rm -f $(CARGO_TARGET_DIR)/wheels/strandline-*.whl
-	$(BIN)/maturin build --profile release --interpreter $(BIN)/python
-	$(BIN)/python -m pip install -q --force-reinstall --no-deps $(CARGO_TARGET_DIR)/wheels/strandline-*.whl
+	rm -f $(INSTALLED)
+	$(BIN)/python -m pip install -q '.[demo]'
 	$(BIN)/python tests/bench/run.py $(or $(BENCH),--write)
-	$(if $(BENCH),,$(BIN)/python -m pip install -q 'strandline[demo]' && $(BIN)/python tests/bench/frames.py)
+	$(if $(BENCH),,for name in frames pipelines forks tiered iceberg; do $(BIN)/python tests/bench/$$name.py; done)
 
 bench-micro: ## measure single modules; ONLY=log selects those with `log` in their path
 	cargo bench --bench micro -- $(ONLY)
+	$(if $(ONLY),,cargo bench --bench large_cluster)
 
 MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
 # `pip` builds in half the time, for wheels that are not published.
@@ -269,7 +268,7 @@ $(BIG_DATA): $(TOOLS)
 	$(BIN)/python -m pip install -q --group big-data
 	touch $@
 
-$(CROSS): $(TOOLS)
+$(CROSS): $(BUILDER)
 	$(BIN)/python -m pip install -q --group cross
 	touch $@
 

@@ -185,14 +185,14 @@ def catching_up(folder: Path, sizes: Sizes) -> Figures:
             figures["three live cores"] = (busy_seconds() - worked) / took[0]
 
         alone = load(wait_as_long)
-        rate = int(alone / 2)
-        half = beside(sizes.log // 4, rate)
+        half = int(alone / 2)
+        half_rate = beside(sizes.log // 4, half)
         return figures | {
             "three live alone": alone,
             "three live cpu": figures["three live cores"] / alone * 1e3,
             "three live cost": (1 - rate / alone) * 100,
             "three catch up beside": sizes.log // 2 * 1024 / 1e6 / took[0],
-            "three half cost": (1 - half / rate) * 100,
+            "three half cost": (1 - half_rate / half) * 100,
             "three catch up beside half": sizes.log // 4 * 1024 / 1e6 / took[1],
         }
     finally:
@@ -224,19 +224,10 @@ def copy_rate(log: Path, copy: Path) -> float:
     return size / 1e6 / seconds
 
 
-def large_cluster() -> Figures:
-    """Return the work of a controller with many brokers, without running them."""
-    command = ["cargo", "bench", "--profile", "release", "--quiet", "--bench", "large_cluster"]
-    ran = subprocess.run(command, capture_output=True, text=True, check=True)
-    figures: Figures = json.loads(ran.stdout.splitlines()[-1])
-    return figures
-
-
 def by_itself(folder: Path, sizes: Sizes) -> Figures:
     """Return the figures that are only measured for our brokers."""
     figures = measured(KILLED)
     figures |= controller_failover(folder / "controller")
     figures |= many_partitions(folder / "many", sizes)
-    figures |= large_cluster()
     give_room(folder)
     return figures | catching_up(folder / "catch-up", sizes)

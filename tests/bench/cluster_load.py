@@ -8,11 +8,12 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, PartitionMetadata
-from measures import LOAD, TABLES, Figures, Sizes, measured
+from measures import LOAD, TABLES, Figures, Sizes, measured, medians
 from process import cpu_seconds, resident_mib
 
 from support.brokers import SERVER_JVM
@@ -108,7 +109,6 @@ def starting(kind: str, folder: Path) -> Figures:
 
 def produced(three: Three, topic: str, count: int, size: int, client: Path, *batch: int) -> Figures:
     """Produce with acks=all, and return the cost for all brokers."""
-    create(three, topic)
     # Otherwise the system would still write the data of the previous step.
     os.sync()
     before = three.cpu()
@@ -134,16 +134,19 @@ def latency(three: Three, seconds: int) -> Figures:
 
 def loaded(kind: str, three: Three, sizes: Sizes) -> Figures:
     """Return the cost of producing for all brokers, and the age of records when they are read."""
-    produced(three, "warm", sizes.produced // 16, 1024, LOAD, 1_000_000)
+    create(three, "warm")
+    produced(three, "warm", sizes.produced // 2, 1024, LOAD, 1_000_000)
     figures: Figures = {}
     # Enough small records, so that the first second does not dominate the result.
     for name, count, size, client, *batch in (
-        ("1 KiB", sizes.produced // 4, 1024, LOAD, 1_000_000),
+        ("1 KiB", sizes.produced // 2, 1024, LOAD, 1_000_000),
         ("16 KiB batches", sizes.small_batches // 8, 1024, LOAD, 16 << 10),
         ("100 B", sizes.produced * 2, 100, LOAD, 1_000_000),
         ("table", sizes.produced * 2, 100, TABLES),
     ):
-        rates = produced(three, name.replace(" ", "-"), count, size, client, *batch)
+        topic = name.replace(" ", "-")
+        create(three, topic)
+        rates = medians(sizes, partial(produced, three, topic, count, size, client, *batch))
         figures |= {f"three {name} {figure}": value for figure, value in rates.items()}
     if kind == "strandline":
         # Three Apache Kafka brokers on two cores cannot sustain this rate, so the consumer would never reach the end.

@@ -2,7 +2,7 @@
 
     python tests/bench/forks.py [--gb 10]
 
-Prints the table of docs/benchmarks.md. Build the wheel in the release profile first.
+Prints the table of docs/benchmarks.md.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """How fast a topic becomes an Iceberg table. Prints one line of JSON.
 
-iceberg.py [COUNT]      records of 235 B in JSON, by default two million, in one partition of a cluster in this process
+iceberg.py [COUNT]      records of 235 B in JSON, by default a million, in one partition of a cluster in this process
 
 | figure | what it is |
 |---|---|
@@ -57,9 +57,9 @@ def measured(mode: str, values: list[bytes]) -> tuple[float, float]:
 
 def main() -> None:
     """Measure, and print the figures."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 2_000_000
+    count = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
     values = [value(number) for number in range(count // 10)]
-    found = {mode: measured(mode, values) for mode in ("json", "key_value")}
+    found = {mode: sorted(measured(mode, values) for _ in range(3))[1] for mode in ("json", "key_value")}
     shares = {mode: share for mode, (_, share) in found.items()}
     print(json.dumps({**{mode: speed for mode, (speed, _) in found.items()}, "files": shares}))
 

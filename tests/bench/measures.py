@@ -4,11 +4,13 @@ import contextlib
 import json
 import os
 import socket
+import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -37,7 +39,7 @@ Figures = dict[str, float]
 class Sizes:
     """The amounts of data for the measurements."""
 
-    produced: int  # records of 1 KiB, after as many again / 4 to warm up
+    produced: int  # records of 1 KiB, in one run
     small_batches: int  # records of 1 KiB in batches of 16 KiB
     seconds: int  # of records at 1,000 a second
     partitions: int
@@ -45,13 +47,13 @@ class Sizes:
     connections: int
     starts: int
     small: int  # records of 100 bytes that a Python client sends and reads
-    repeats: int  # how often it does so; the best counts, for whatever else the machine does only slows it down
+    repeats: int  # runs of each rate, of which the median counts
     counted: int  # records that are counted without being read
     tests: int  # that a pytest run has
     awaited: int  # sends that are awaited together
     members: int  # of one group, for ten partitions each
     groups: int  # with one member each that only sends heartbeats
-    transactions: int  # of 100 records; a hundredth as many have 10,000
+    transactions: int  # of 100 records; a twentieth as many have 10,000
     handshakes: int  # one after another
     acls: int  # entries for access control
     shared: int  # records of 1 KiB that a share group reads
@@ -61,51 +63,15 @@ class Sizes:
 
 
 FULL = Sizes(
-    2_000_000,
-    500_000,
-    20,
-    10_000,
-    4_000_000,
-    5_000,
-    3,
-    1_000_000,
-    3,
-    10_000_000,
-    50,
-    100_000,
-    100,
-    10_000,
-    5_000,
-    5_000,
-    10_000,
-    1_000_000,
-    32_000,
-    60,
-    1_000_000,
-)
+    produced=500_000, small_batches=200_000, seconds=10, partitions=10_000, log=2_000_000, connections=5_000, starts=3,
+    small=500_000, repeats=3, counted=10_000_000, tests=50, awaited=50_000, members=100, groups=10_000,
+    transactions=600, handshakes=400, acls=10_000, shared=300_000, handled=6_400, steady=20, backlog=500_000,
+)  # fmt: skip
 QUICK = Sizes(
-    100_000,
-    50_000,
-    3,
-    500,
-    100_000,
-    200,
-    1,
-    100_000,
-    1,
-    1_000_000,
-    5,
-    10_000,
-    10,
-    200,
-    200,
-    200,
-    1_000,
-    50_000,
-    3_200,
-    3,
-    100_000,
-)
+    produced=100_000, small_batches=50_000, seconds=3, partitions=500, log=100_000, connections=200, starts=1,
+    small=100_000, repeats=1, counted=1_000_000, tests=5, awaited=10_000, members=10, groups=200,
+    transactions=200, handshakes=200, acls=1_000, shared=50_000, handled=3_200, steady=3, backlog=100_000,
+)  # fmt: skip
 
 
 class Start(Protocol):
@@ -143,36 +109,41 @@ def load(command: str, broker: Broker, topic: str, *numbers: int, config: dict[s
     return measured(LOAD, command, broker.bootstrap, topic, *numbers, config=config)
 
 
+def costed(broker: Broker, script: Path, *arguments: object, config: dict[str, str] | None = None) -> Figures:
+    """Run a script, and add the broker's CPU seconds to its figures."""
+    # Otherwise the system would still write the data of the previous step, and more of it if that step was fast.
+    os.sync()
+    before = cpu_seconds(broker.process.pid)
+    figures = measured(script, *arguments, config=config)
+    return figures | {"cpu": cpu_seconds(broker.process.pid) - before}
+
+
 def loaded(
     command: str, broker: Broker, topic: str, count: int, *numbers: int, config: dict[str, str] | None = None
 ) -> Figures:
     """Run `load.py`, and add the cost for the broker."""
-    # Otherwise the system would still write the data of the previous step, and more of it if that step was fast.
-    os.sync()
-    before = cpu_seconds(broker.process.pid)
-    figures = load(command, broker, topic, count, *numbers, config=config)
-    gigabytes = count * RECORD / 1e9
-    figures["cpu_per_gb"] = (cpu_seconds(broker.process.pid) - before) / gigabytes
-    return figures
+    figures = costed(broker, LOAD, command, broker.bootstrap, topic, count, *numbers, config=config)
+    return figures | {"cpu_per_gb": figures["cpu"] / (count * RECORD / 1e9)}
 
 
-def median(runs: Iterable[Figures]) -> Figures:
-    """Return the run with the median time."""
-    sorted_runs = sorted(runs, key=lambda run: run["seconds"])
-    return sorted_runs[len(sorted_runs) // 2]
+def medians(sizes: Sizes, run: Callable[[], Figures]) -> Figures:
+    """Repeat a run, and return the median of each figure."""
+    runs = [run() for _ in range(sizes.repeats)]
+    return {name: statistics.median(figures[name] for figures in runs) for name in runs[0]}
 
 
 def throughput(start: Start, folder: Path, sizes: Sizes) -> Figures:
     """Measure throughput with large and small batches, latency, and idle connections, with one warm broker."""
     with running(start, folder) as broker:
         create(broker.bootstrap, "warm")
-        load("produce", broker, "warm", max(sizes.produced // 4, 1), RECORD, 1_000_000)
-        load("consume", broker, "warm", max(sizes.produced // 4, 1))
+        load("produce", broker, "warm", sizes.produced, RECORD, 1_000_000)
+        load("produce", broker, "warm", sizes.small_batches, RECORD, 16 << 10)
+        load("consume", broker, "warm", sizes.produced)
         create(broker.bootstrap, "large")
-        produced = loaded("produce", broker, "large", sizes.produced, RECORD, 1_000_000)
+        produced = medians(sizes, lambda: loaded("produce", broker, "large", sizes.produced, RECORD, 1_000_000))
         create(broker.bootstrap, "small")
-        small = loaded("produce", broker, "small", sizes.small_batches, RECORD, 16 << 10)
-        consumed = median(loaded("consume", broker, "large", sizes.produced) for _ in range(3))
+        small = medians(sizes, lambda: loaded("produce", broker, "small", sizes.small_batches, RECORD, 16 << 10))
+        consumed = medians(sizes, lambda: loaded("consume", broker, "large", sizes.produced * sizes.repeats))
         ages = latency(broker, sizes.seconds)
         return {
             "produce cpu": produced["cpu_per_gb"],
@@ -320,20 +291,17 @@ def connections(start: Start, folder: Path, sizes: Sizes) -> Figures:
 
 def python(start: Start, folder: Path, sizes: Sizes) -> Figures:
     """Measure our Python client and confluent-kafka in turn, with this broker and with one in their own process."""
-    best: Figures = {}
 
-    def measure(place: str, bootstrap: str) -> None:
-        for _ in range(sizes.repeats):
-            for client in ("confluent", "strandline"):
-                for what, rate in measured(PYTHON, client, bootstrap, sizes.small).items():
-                    key = f"python {what} {place} {client}"
-                    best[key] = max(rate / 1000, best.get(key, 0))
+    def measure(place: str, bootstrap: str) -> Figures:
+        return {
+            f"python {what} {place} {client}": rate / 1000
+            for client in ("confluent", "strandline")
+            for what, rate in measured(PYTHON, client, bootstrap, sizes.small).items()
+        }
 
     with running(start, folder) as broker:
-        measure("served", broker.bootstrap)
-    if broker.name == "strandline":
-        measure("inside", "-")
-    return best
+        figures = medians(sizes, lambda: measure("served", broker.bootstrap))
+    return figures | medians(sizes, lambda: measure("inside", "-")) if broker.name == "strandline" else figures
 
 
 def tables(start: Start, folder: Path, sizes: Sizes) -> Figures:
@@ -380,21 +348,19 @@ def schemas(start: Start, folder: Path, sizes: Sizes) -> Figures:
 
 def awaited(start: Start, folder: Path, sizes: Sizes) -> Figures:
     """Measure sends that are awaited together, with our asyncio client and with aiokafka in turn."""
-    best: Figures = {}
 
-    def measure(place: str, bootstrap: str) -> None:
-        for _ in range(sizes.repeats):
-            for client in ("aiokafka", "strandline"):
-                for loop in ("asyncio", "uvloop"):
-                    rate = measured(ASYNC, client, bootstrap, sizes.awaited, loop)["send"]
-                    key = f"{loop} {place} {client}"
-                    best[key] = max(rate / 1000, best.get(key, 0))
+    def measure(place: str, bootstrap: str, *loops: str) -> Figures:
+        return {
+            f"{loop} {place} {client}": measured(ASYNC, client, bootstrap, sizes.awaited, loop)["send"] / 1000
+            for client in ("aiokafka", "strandline")
+            for loop in loops
+        }
 
     with running(start, folder) as broker:
-        measure("served", broker.bootstrap)
+        figures = medians(sizes, lambda: measure("served", broker.bootstrap, "asyncio"))
     if broker.name == "strandline":
-        measure("inside", "-")
-    return best
+        figures |= medians(sizes, lambda: measure("inside", "-", "asyncio", "uvloop"))
+    return figures
 
 
 def groups(start: Start, folder: Path, sizes: Sizes) -> Figures:
@@ -428,13 +394,12 @@ def queues(start: Start, folder: Path, sizes: Sizes) -> Figures:
         # The first group creates the coordinator's topics.
         measured(SHARES, broker.bootstrap, "shared", 1, sizes.shared // 10)
         for members in (1, 50):
-            before = cpu_seconds(broker.process.pid)
-            found = measured(SHARES, broker.bootstrap, "shared", members, sizes.shared * 9 // 10)
-            cpu = cpu_seconds(broker.process.pid) - before
+            count = sizes.shared * 9 // 10
+            found = medians(sizes, partial(costed, broker, SHARES, broker.bootstrap, "shared", members, count))
             figures[f"shared {members} rate"] = found["rate"] / 1000
-            figures[f"shared {members} cpu"] = cpu / (sizes.shared * 0.9) * 1e6
+            figures[f"shared {members} cpu"] = found["cpu"] / count * 1e6
             figures["shared first"] = found["first"]
-        rates = measured(WORKERS, broker.bootstrap, sizes.handled)
+        rates = medians(sizes, lambda: measured(WORKERS, broker.bootstrap, sizes.handled))
         figures |= {"workers loop": rates["loop"], "workers process": rates["process"]}
     finally:
         broker.kill()
@@ -450,17 +415,22 @@ def security(start: Start, folder: Path, sizes: Sizes) -> Figures:
     try:
         secure = replace(broker, bootstrap=tls.bootstrap)
         create(broker.bootstrap, "secret")
-        for step, count in (("warm", sizes.produced // 4), ("tls", sizes.produced)):
-            for command, numbers in (("produce", (RECORD, 1_000_000)), ("consume", ())):
-                run = loaded(command, secure, "secret", count, *numbers, config=tls.client)
-                figures[f"{step} {command} cpu"] = run["cpu_per_gb"]
-                figures[f"{step} {command} rate"] = run["mb_per_second"]
-        tls.handshakes(sizes.handshakes // 4)
-        with cpu_of(broker) as spent:
-            tls.handshakes(sizes.handshakes)
-        figures["handshakes cpu"] = spent[0] / sizes.handshakes * 1000
-        figures["handshakes rate"] = sizes.handshakes / spent[1]
-        return figures | acls(broker, sizes.acls, sizes.handshakes * 10)
+        for command, numbers in (("produce", (RECORD, 1_000_000)), ("consume", ())):
+            work = partial(loaded, command, secure, "secret", sizes.produced, *numbers, config=tls.client)
+            # The first run is a warm-up.
+            work()
+            run = medians(sizes, work)
+            figures[f"tls {command} cpu"] = run["cpu_per_gb"]
+            figures[f"tls {command} rate"] = run["mb_per_second"]
+
+        def handshakes() -> Figures:
+            with cpu_of(broker) as spent:
+                tls.handshakes(sizes.handshakes)
+            return {"handshakes cpu": spent[0] / sizes.handshakes * 1e3, "handshakes rate": sizes.handshakes / spent[1]}
+
+        handshakes()
+        figures |= medians(sizes, handshakes)
+        return figures | acls(broker, sizes.acls, sizes.handshakes * 50)
     finally:
         broker.kill()
 
@@ -472,14 +442,11 @@ def transactions(start: Start, folder: Path, sizes: Sizes) -> Figures:
         create(broker.bootstrap, "transactions", 3)
         # The first transaction creates the coordinator's topic.
         load("transact", broker, "transactions", 20, 100)
-        for records, count in ((100, sizes.transactions), (10_000, sizes.transactions // 100)):
-            os.sync()
-            before = cpu_seconds(broker.process.pid)
-            figures[f"transactions {records} rate"] = load("transact", broker, "transactions", count, records)[
-                "per_second"
-            ]
-            used = cpu_seconds(broker.process.pid) - before
-            figures[f"transactions {records} cpu"] = used / count * 1000
+        for records, count in ((100, sizes.transactions), (10_000, sizes.transactions // 20)):
+            arguments = ("transact", broker.bootstrap, "transactions", count, records)
+            found = medians(sizes, partial(costed, broker, LOAD, *arguments))
+            figures[f"transactions {records} rate"] = found["per_second"]
+            figures[f"transactions {records} cpu"] = found["cpu"] / count * 1000
     return figures
 
 

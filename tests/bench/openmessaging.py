@@ -3,11 +3,13 @@
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from cluster_load import KINDS, Three, create, running
-from measures import LOAD, Figures, Sizes, measured
+from measures import LOAD, Figures, Sizes, measured, medians
 
 from support.brokers import java_command
 
@@ -55,63 +57,65 @@ def java(three: Three, topic: str, count: int, size: int, *client: str) -> Figur
     ]
     ran = subprocess.run(command, capture_output=True, text=True, check=True)
     last = [line for line in ran.stdout.splitlines() if "99.9th" in line][-1]
-    return {"rate": float(re.findall(r"([\d.]+) records/sec", last)[0])}
+    return {"per_second": float(re.findall(r"([\d.]+) records/sec", last)[0])}
 
 
 def librdkafka(three: Three, topic: str, count: int, size: int) -> Figures:
     """Produce with librdkafka, and return its rate."""
     found = measured(LOAD, "produce", three.bootstrap, topic, count, size, 131072)
-    return {"rate": found["mb_per_second"] * 1e6 / size}
+    return {"per_second": found["mb_per_second"] * 1e6 / size}
 
 
 def openmessaging(kind: str, folder: Path, sizes: Sizes) -> Figures:
     """Return rates in thousand records a second, the CPU of all brokers for each record, and latencies."""
     figures: Figures = {}
 
-    def note(name: str, client: str, count: int, rate: float, cpu: float) -> None:
-        figures[f"{name}, {client} rate"] = rate / 1000
-        figures[f"{name}, {client} cpu"] = cpu / count * 1e6
+    def run(count: int, produce: Callable[[], Figures]) -> Figures:
+        before = three.cpu()
+        return {"rate": produce()["per_second"] / 1000, "cpu": (three.cpu() - before) / count * 1e6}
+
+    def note(name: str, count: int, produce: Callable[[], Figures]) -> None:
+        found = medians(sizes, partial(run, count, produce))
+        figures.update({f"{name} {what}": figure for what, figure in found.items()})
 
     with running(KINDS[kind], folder) as three:
         create(three, "warm")
-        java(three, "warm", sizes.produced // 8, LARGE, *WORKLOADS[0].client, *BATCHES)
+        java(three, "warm", sizes.produced // 2, LARGE, *WORKLOADS[0].client, *BATCHES)
         for number, workload in enumerate(WORKLOADS):
-            count = sizes.produced * 1024 // (workload.size * 10)
-            clients = ["java"] if workload.partitions > 1 else ["java", "librdkafka"]
-            for client in clients:
-                topic = f"load-{number}-{client}"
-                create(three, topic, workload.partitions, workload.replicas)
-                before = three.cpu()
-                if client == "java":
-                    sent = 3 * count
-                    found = java(three, topic, sent, workload.size, *workload.client, *BATCHES)
-                else:
-                    sent = count
-                    found = librdkafka(three, topic, sent, workload.size)
-                note(workload.name, client, sent, found["rate"], three.cpu() - before)
+            topic, count = f"load-{number}", sizes.produced * 1024 // (workload.size * 5)
+            create(three, topic, workload.partitions, workload.replicas)
+            of_java = partial(java, three, topic, 2 * count, workload.size, *workload.client, *BATCHES)
+            note(f"{workload.name}, java", 2 * count, of_java)
+            if workload.partitions == 1:
+                note(f"{workload.name}, librdkafka", count, partial(librdkafka, three, topic, count, workload.size))
         for number in range(100):
             create(three, f"hundred-{number}")
-        count, before = sizes.produced // 20, three.cpu()
-        found = measured(LOAD, "spread", three.bootstrap, "hundred", 100, count, LARGE)
-        note(HUNDRED, "librdkafka", count, found["per_second"], three.cpu() - before)
+        count = sizes.produced // 5
+        note(
+            f"{HUNDRED}, librdkafka",
+            count,
+            partial(measured, LOAD, "spread", three.bootstrap, "hundred", 100, count, LARGE),
+        )
         create(three, "steady")
         # Java's client alone would need both cores for this.
         steady = measured(LOAD, "steady", three.bootstrap, "steady", sizes.steady, STEADY, STEADY_SIZE)
         figures |= {f"steady {name}": steady[name] for name in ("p50", "p99", "p99.9", "max")}
-        figures["backlog"] = backlog(three, sizes.backlog)
+        figures["backlog"] = backlog(three, sizes)
     return figures
 
 
-def backlog(three: Three, count: int) -> float:
+def backlog(three: Three, sizes: Sizes) -> float:
     """Return how fast a backlog of records of 1 KiB is read while others are produced, in MB/s."""
     create(three, "backlog")
-    measured(LOAD, "produce", three.bootstrap, "backlog", count, LARGE, 1_000_000)
+    measured(LOAD, "produce", three.bootstrap, "backlog", sizes.backlog, LARGE, 1_000_000)
     command = [sys.executable, str(LOAD), "flood", three.bootstrap, "backlog", str(LARGE), "131072", str(MEANWHILE)]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
     ) as load:
         assert load.stderr is not None
         assert load.stderr.readline() == "begins\n"
-        rate = measured(LOAD, "consume", three.bootstrap, "backlog", count)["mb_per_second"]
+        rate = medians(sizes, lambda: measured(LOAD, "consume", three.bootstrap, "backlog", sizes.backlog))[
+            "mb_per_second"
+        ]
         load.communicate("\n")
     return rate

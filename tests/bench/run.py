@@ -133,21 +133,13 @@ CLUSTER_ROWS = [
     Row("three catch up", "a follower catches up {log:.2g} GB", "MB/s", ">= 400", more_is_better=True),
     Row("three catch up cpu", "the same, cpu of all programs and the system", "s/GB", ""),
     Row("three plain copy", "the same bytes copied by `cp` just before", "MB/s", "", more_is_better=True),
-    Row("three live alone", "a load of 1 KiB records, as fast as it goes, while nobody is behind", "MB/s", ""),
+    Row("three live alone", "a load of 1 KiB records, as fast as it goes, while no follower is behind", "MB/s", ""),
     Row("three live cores", "the same, cores that all programs and the system keep busy", "", ""),
     Row("three live cpu", "the same, cpu of all of them", "s/GB", ""),
     Row("three live cost", "what the load loses of that while a follower catches up", "%", "<= 20"),
     Row("three catch up beside", "how fast that one catches up then", "MB/s", "", more_is_better=True),
     Row("three half cost", "what a load of half as much loses meanwhile", "%", "<= 20"),
     Row("three catch up beside half", "how fast that one catches up then", "MB/s", "", more_is_better=True),
-    Row(
-        "large apply",
-        "simulated, 30 brokers, 100,000 partitions: the loss of a broker applied to the image",
-        "ms",
-        "<= 50",
-    ),
-    Row("large plan", "the same: planned", "ms", "<= 2,000"),
-    Row("large memory", "the same: memory of a partition of three replicas", "B", "told"),
 ]
 
 
@@ -212,8 +204,8 @@ TABLE_ROWS = [
     ("Apache Kafka to Arrow, 100 B, MB/s", "kafka", "tcp read 100", ""),
     ("the same, 1 KiB, MB/s", "kafka", "tcp read 1024", ""),
     ("JSON of 235 B to typed columns, million rows a second of a core", "strandline", "table json", ">= 0.8"),
-    ("`send_table`, 100 B, million rows/s", "strandline", "table send", ">= 3, >= 6 x"),
-    ("the same with Kafka's default `batch.size`, million rows/s", "strandline", "table send defaults", ""),
+    ("`send_table`, 100 B, batches of 128 KiB, million rows/s", "strandline", "table send", ">= 3, >= 6 x"),
+    ("the same with default settings, million rows/s", "strandline", "table send defaults", ">= 4"),
     ("`count()` of {counted:,} records, ms", "strandline", "table count", "<= 50"),
     ("pytest: cluster, topic, first record read back, ms", "strandline", "table first", "<= 100"),
     ("pytest: the same in each next test, ms", "strandline", "table next", "<= 10"),
@@ -222,10 +214,13 @@ TABLE_ROWS = [
 
 # Values with schemas, beside a loop with the deserializers of confluent-kafka.
 SCHEMA_ROWS = [
-    ("Avro to a polars frame, million records a second of a core", "strandline", "avro", ">= 2, >= 50 x"),
-    ("Protobuf, the same", "strandline", "protobuf", ""),
-    ("JSON Schema, the same", "strandline", "json", ""),
-    ("a polars frame to Avro, million records a second of a core", "strandline", "sent", ""),
+    ("Avro to polars, million rows/s", "strandline", "avro", ">= 2, >= 50 x"),
+    ("the same, two columns", "strandline", "avro two", ""),
+    ("Protobuf to polars, million rows/s", "strandline", "protobuf", ""),
+    ("the same, two columns", "strandline", "protobuf two", ""),
+    ("JSON Schema to polars, million rows/s", "strandline", "json", ""),
+    ("the same, two columns", "strandline", "json two", ""),
+    ("polars to Avro, million rows/s", "strandline", "sent", ""),
     ("registry with 10,000 schemas: start of the broker to the first answer, ms", "strandline", "start", "<= 100"),
     ("the same: a schema by its id, ms", "strandline", "lookup", "<= 1"),
 ]
@@ -333,8 +328,7 @@ def main() -> int:
     parser.add_argument("--write", action="store_true", help="write the tables into docs/benchmarks.md")
     chosen = parser.parse_args()
     sizes = QUICK if chosen.quick else FULL
-    release = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release" / "strandline"
-    os.environ.setdefault("STRANDLINE_BIN", str(release))
+    os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
     raise_file_limit()
     starts: dict[str, Start] = {"kafka": kafka, "strandline": strandline}
     names = list(starts) if chosen.peers == "both" else [chosen.peers]

@@ -4,8 +4,9 @@ schemas.py [COUNT]      records with ten fields, by default a million, in one pa
 
 | figure | what it is |
 |---|---|
-| `avro`, `protobuf`, `json` | million records of each kind to a polars frame, a second of one core |
-| `sent` | million rows of a frame as Avro, a second of one core |
+| `avro`, `protobuf`, `json` | million records of each kind to a polars frame, a second |
+| `avro two` and so on | the same with two columns |
+| `sent` | million rows of a frame as Avro, a second |
 | `start`, `lookup` | milliseconds until a registry with ten thousand schemas answers, and of a schema by its id |
 
 Each has the client after it: `strandline`, or `confluent` for the usual loop: consumer, deserializer, and
@@ -13,9 +14,11 @@ Each has the client after it: `strandline`, or `confluent` for the usual loop: c
 """
 
 import json
+import statistics
 import sys
 import tempfile
 import time
+import timeit
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -49,13 +52,8 @@ CITIES = ["Houston", "Frankfurt am Main", "Paris", "Ho Chi Minh City"]
 
 
 def rate(count: int, run: Callable[[], object]) -> float:
-    """Return the million records that the fastest run processed in a second of one core."""
-    times = []
-    for _ in range(REPEATS):
-        before = time.process_time()
-        run()
-        times.append(time.process_time() - before)
-    return count / min(times) / 1e6
+    """Return the million records a second of the median run."""
+    return count / statistics.median(timeit.repeat(run, "gc.enable()", number=1, repeat=REPEATS)) / 1e6
 
 
 def rows(count: int) -> list[dict[str, Any]]:
@@ -163,8 +161,10 @@ def main(count: int = 1_000_000) -> dict[str, float]:
             frame = scan.to_polars()
             assert frame.height == count
             figures[f"{kind} strandline"] = rate(count, scan.to_polars)
+            two = cluster.topic(kind).scan(value="schema", columns=["id", "city"])
+            figures[f"{kind} two strandline"] = rate(count, two.to_polars)
             # The loop is so slow that a part of the records is enough.
-            part = count // 10
+            part = count // 25
             read = partial(loop, cluster.bootstrap_servers, kind, readers[kind], part)
             assert read().select(*KINDS).rows() == frame[:part].rows()
             figures[f"{kind} confluent"] = rate(part, read)

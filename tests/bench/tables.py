@@ -10,12 +10,13 @@ tables.py count COUNT                            milliseconds to count the recor
 tables.py fixture COUNT                          milliseconds that a test waits for its topic and a record through it
 
 CLIENT is `strandline`; `confluent`, the loop over confluent-kafka that its users write; or `kafkarrow`. A topic has one
-partition; times are the best of three in one process where nothing else is said.
+partition; times are medians of three runs in one process.
 """
 
 import json
 import random
 import resource
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -23,6 +24,7 @@ import time
 import uuid
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pyarrow as pa
 from python_client import FETCH_AHEAD, PRODUCER, confluents
@@ -32,14 +34,14 @@ import strandline as sl
 REPEATS = 3
 
 
-def best(run: Callable[[], int]) -> float:
-    """Return the rows per second of the fastest run. Each run returns its number of rows."""
+def rate_of(run: Callable[[], int]) -> float:
+    """Return the rows per second of the median run. Each run returns its number of rows."""
     rates = []
     for _ in range(REPEATS):
         start = time.perf_counter()
         rows = run()
         rates.append(rows / (time.perf_counter() - start))
-    return max(rates)
+    return statistics.median(rates)
 
 
 def payload(count: int, size: int) -> pa.Table:
@@ -49,10 +51,10 @@ def payload(count: int, size: int) -> pa.Table:
     return pa.table({"value": chunk[:count]})
 
 
-def load(client: sl.Client | sl.Cluster, topic: str, table: pa.Table, **options: object) -> None:
+def load(client: sl.Client | sl.Cluster, topic: str, table: pa.Table, config: dict[str, Any] = PRODUCER) -> None:
     """Fill a topic of one partition with the values of a table."""
     client.create_topic(topic, partitions=1)
-    with client.producer(PRODUCER, **options) as producer:
+    with client.producer(config) as producer:
         sent = producer.send_table(topic, table, value="value")
     assert sent.rows == table.num_rows, sent
 
@@ -109,7 +111,7 @@ def read(client: str, bootstrap: str, topic: str, count: int, size: int) -> dict
         "confluent": lambda: read_confluent(bootstrap, topic, count),
         "kafkarrow": lambda: read_kafkarrow(bootstrap, topic, count),
     }
-    return {"read": best(runs[client]) * size / 1e6}
+    return {"read": rate_of(runs[client]) * size / 1e6}
 
 
 def own_memory() -> float:
@@ -133,14 +135,14 @@ def inside(count: int, size: int) -> dict[str, float]:
         for batch in pa.RecordBatchReader.from_stream(scan):
             highest = max(highest, own_memory())
             del batch
-        confluent = best(lambda: read_confluent(cluster.bootstrap_servers, "inside", count))
+        confluent = rate_of(lambda: read_confluent(cluster.bootstrap_servers, "inside", count))
         rates = {
             "confluent": confluent,
-            "arrow": best(lambda: pa.table(scan).num_rows),
-            "pyarrow": best(lambda: scan.to_pyarrow().num_rows),
-            "stream": best(stream),
-            "polars": best(lambda: scan.to_polars().height),
-            "pandas": best(lambda: len(scan.to_pandas())),
+            "arrow": rate_of(lambda: pa.table(scan).num_rows),
+            "pyarrow": rate_of(lambda: scan.to_pyarrow().num_rows),
+            "stream": rate_of(stream),
+            "polars": rate_of(lambda: scan.to_polars().height),
+            "pandas": rate_of(lambda: len(scan.to_pandas())),
         }
     return {**{what: rate * size / 1e6 for what, rate in rates.items()}, "memory": highest - before}
 
@@ -155,14 +157,14 @@ def send(client: str, count: int, size: int) -> dict[str, float]:
                 topic = cluster.create_topic(f"sent-{uuid.uuid4().hex}", partitions=1)
                 seconds, _ = confluents(cluster.bootstrap_servers, topic.name, values, count)
                 rates.append(count / seconds)
-            return {"send": max(rates) / 1e6}
+            return {"send": statistics.median(rates) / 1e6}
         table = payload(count, size)
 
-        def run(**options: object) -> int:
-            load(cluster, f"sent-{uuid.uuid4().hex}", table, **options)
+        def run(config: dict[str, Any]) -> int:
+            load(cluster, f"sent-{uuid.uuid4().hex}", table, config)
             return count
 
-        return {"send": best(run) / 1e6, "send defaults": best(lambda: run(batch_size=16384, linger_ms=0)) / 1e6}
+        return {"send": rate_of(lambda: run(PRODUCER)) / 1e6, "send defaults": rate_of(lambda: run({})) / 1e6}
 
 
 def produce(bootstrap: str, topic: str, count: int, size: int) -> dict[str, float]:
@@ -202,7 +204,7 @@ def typed_json(count: int) -> dict[str, float]:
             rows = scan.to_pyarrow().num_rows
             after = resource.getrusage(resource.RUSAGE_SELF)
             rates.append(rows / (after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime))
-    return {"json": max(rates) / 1e6}
+    return {"json": statistics.median(rates) / 1e6}
 
 
 def count(records: int) -> dict[str, float]:
@@ -215,7 +217,7 @@ def count(records: int) -> dict[str, float]:
             else:
                 with cluster.producer(PRODUCER) as producer:
                     producer.send_table("many", part, value="value")
-        rate = best(lambda: cluster.topic("many").scan().count())
+        rate = rate_of(lambda: cluster.topic("many").scan().count())
     return {"count": records / rate * 1000}
 
 

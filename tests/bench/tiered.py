@@ -1,11 +1,11 @@
 """Measures topics with remote records in an object store: how fast they are read, and what copies cost.
 
-    python tests/bench/tiered.py [--store folder|s3] [--gb 4] [--rounds 5] [--only reading]
+    python tests/bench/tiered.py [--store folder|s3] [--gb 1] [--rounds 3] [--only reading]
 
 The store is a folder, or SeaweedFS on this machine (`make engines` installs it).
 
-Prints figures for docs/benchmarks.md. Build the wheel in the release profile first. The broker is the one in
-`STRANDLINE_BIN`, or that of the wheel, in a process of its own.
+Prints figures for docs/benchmarks.md. The broker is the one in `STRANDLINE_BIN`,
+or that of the wheel, in a process of its own.
 """
 
 import argparse
@@ -141,14 +141,16 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
     with running(kind) as (broker, store), sl.connect(broker.bootstrap, store=store) as connected:
         pid = broker.process.pid
 
-        def consumed(consumer: Callable[[str, str, int], float], topic: str, what: str) -> Iterator[tuple[str, float]]:
+        def consumed(
+            consumer: Callable[[str, str, int], float], topic: str, what: str, runs: int = 3
+        ) -> Iterator[tuple[str, float]]:
             before = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
             with memory(pid) as seen:
-                speed = consumer(broker.bootstrap, topic, count)
+                speed = statistics.median(consumer(broker.bootstrap, topic, count) for _ in range(runs))
             after = cpu_seconds(pid), children_cpu_seconds(), busy_seconds()
             yield f"{what}, MB/s", speed
             for who, first, last in zip(("the broker", "the client", "all programs"), before, after, strict=True):
-                yield f"the same, cpu of {who}, s/GB", (last - first) / (size / 1e9)
+                yield f"the same, cpu of {who}, s/GB", (last - first) / (runs * size / 1e9)
             yield "the same, memory of the broker, MB", max(seen) - seen[0]
 
         old = {"remote_storage_enable": True, "local_retention_bytes": 1, "retention_ms": -1}
@@ -159,7 +161,7 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
         wait_until_copied(broker, "old")
         os.sync()
         # Copies in a folder are not in the page cache until they are read.
-        yield from consumed(c_consumer, "old", "C consumer of remote records, the first time")
+        yield from consumed(c_consumer, "old", "C consumer of remote records, the first time", runs=1)
         for name, consumer in (("C consumer", c_consumer), ("Java's consumer", java_consumer)):
             yield from consumed(consumer, "old", f"{name} of remote records")
             yield from consumed(consumer, "new", f"{name} of records on the broker")
@@ -171,10 +173,13 @@ def reading(kind: str, size: int) -> Iterator[tuple[str, float]]:
             return rows * SIZE / 1e6 / (time.monotonic() - began)
 
         with memory("self") as seen:
-            yield "`topic.scan()` to Arrow, MB/s", scanned(connected.topic("old"))
+            yield "`topic.scan()` to Arrow, MB/s", statistics.median(scanned(connected.topic("old")) for _ in range(3))
         yield "the same, memory, MB", max(seen) - seen[0]
         url, options = store["url"], {key: value for key, value in store.items() if key != "url"}
-        yield "`open_log` to Arrow, MB/s", scanned(sl.open_log(url, **options).topic("old"))
+        yield (
+            "`open_log` to Arrow, MB/s",
+            statistics.median(scanned(sl.open_log(url, **options).topic("old")) for _ in range(3)),
+        )
 
 
 def copied_share(store: dict[str, str], topic: str, data_dir: Path) -> float:
@@ -224,8 +229,8 @@ def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--store", choices=["folder", "s3"], default="folder")
-    parser.add_argument("--gb", type=float, default=4)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--gb", type=float, default=1)
+    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", choices=["reading", "copying"], help="measure only this part")
     given = parser.parse_args()
     print(f"| remote records in a store ({given.store}) | |\n|---|---|")
