@@ -20,6 +20,7 @@ use std::sync::Arc;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 use super::error::StorageError;
+use super::fs::names::create_folder;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_there, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{Log, View};
@@ -95,7 +96,7 @@ impl LogCut {
         topic_id: Uuid,
         earlier: Option<&Path>,
     ) -> Result<u64, StorageError> {
-        fs.create_dir_all(dir).map_err(StorageError::io("making", dir))?;
+        create_folder(fs, dir).map_err(StorageError::io("making", dir))?;
         // A topic that was created again has other records at the same offsets.
         let earlier =
             earlier.filter(|earlier| matches!(partition_metadata::read(fs, earlier), Ok(Some(id)) if id == topic_id));
@@ -143,7 +144,7 @@ impl LogCut {
 /// # Errors
 /// File system errors. The folder may then be incomplete.
 pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, StorageError> {
-    fs.create_dir_all(to).map_err(StorageError::io("making", to))?;
+    create_folder(fs, to).map_err(StorageError::io("making", to))?;
     let mut names: Vec<String> =
         fs.list(from).map_err(StorageError::io("listing", from))?.into_iter().map(|entry| entry.name).collect();
     names.sort_unstable();

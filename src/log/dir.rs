@@ -25,6 +25,7 @@ use super::checkpoint::{self, Offsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
+use super::fs::names::NameRules;
 use super::fs::{Durability, FileLock, FileSystem, holder_text, read_file, remove_if_there, replace_file};
 use super::log::{Log, LogOptions};
 use super::meta_properties::MetaProperties;
@@ -43,6 +44,7 @@ pub struct LogDir {
     root: PathBuf,
     handles: Handles,
     lock: Box<dyn FileLock>,
+    name_rules: NameRules,
     clean: bool,
     previous_broker_epoch: Option<i64>,
     recovery_points: Offsets,
@@ -94,6 +96,7 @@ impl LogDir {
             root: root.to_owned(),
             handles,
             lock,
+            name_rules: NameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
             clean: false,
             previous_broker_epoch: None,
             recovery_points: Offsets::new(),
@@ -144,6 +147,11 @@ impl LogDir {
     /// The pool of open files.
     pub fn handles(&self) -> &Handles {
         &self.handles
+    }
+
+    /// How the volume treats the names of folders.
+    pub fn name_rules(&self) -> NameRules {
+        self.name_rules
     }
 
     /// Returns whether the last broker closed all logs.

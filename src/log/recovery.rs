@@ -21,6 +21,7 @@ use strandline_record::{Batch, batches};
 
 use super::error::{RecoveryReport, StorageError};
 use super::fs::handles::Handles;
+use super::fs::names::{check_folder, create_folder};
 use super::fs::{Entry, FileSystem, OpenMode, remove_if_there, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{Active, Log, LogOptions, Shared, View, shape};
@@ -169,9 +170,12 @@ impl Opening {
 
     /// Removes leftover files and puts complete swap files in place. Returns the remaining names.
     fn tidy(&mut self, dir: &Path) -> Result<Vec<String>, StorageError> {
-        let entries = match self.fs().list(dir) {
+        let entries = self.fs().list(dir);
+        // After the listing, because another topic's folder may have been created just before it.
+        check_folder(self.fs(), dir).map_err(StorageError::io("opening", dir))?;
+        let entries = match entries {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.fs().create_dir_all(dir).map_err(StorageError::io("making", dir))?;
+                create_folder(self.fs(), dir).map_err(StorageError::io("making", dir))?;
                 self.is_new = true;
                 return Ok(Vec::new());
             }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::{Batch, batches};
@@ -42,6 +42,10 @@ pub(crate) const INDEX: &str = ".index";
 pub(crate) const TIME_INDEX: &str = ".timeindex";
 /// The index of aborted transactions.
 pub(crate) const TXN_INDEX: &str = ".txnindex";
+
+/// How many bytes a walk reads first, and at most, if the segment is not mapped.
+const FIRST_WINDOW: u64 = 16 << 10;
+const LARGEST_WINDOW: u64 = 1 << 20;
 
 /// Returns the path of a segment's file.
 pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
@@ -170,12 +174,20 @@ impl Segment {
         self.log.map(end, self.map_len)?.slice(start, (end - start) as usize)
     }
 
-    /// As [`Segment::slice`], for a reader that reads only a few batches of a long range.
-    fn glance(&self, start: u64, end: u64) -> io::Result<Bytes> {
+    /// As [`Segment::slice`], for a reader that reads only a few batches of a long range. If slices are copies, it
+    /// returns only `window` bytes, or the first batch if that is longer.
+    fn glance(&self, start: u64, end: u64, window: u64) -> io::Result<Bytes> {
         if end <= start {
             return Ok(Bytes::new());
         }
-        self.log.map(end, self.map_len)?.glance(start, (end - start) as usize)
+        let map = self.log.map(end, self.map_len)?;
+        if end - start <= window || map.kept().is_some() {
+            return map.glance(start, (end - start) as usize);
+        }
+        let bytes = map.glance(start, window as usize)?;
+        // A batch begins with its offset, and the length of the rest.
+        let first = 12 + u64::from(bytes.get(8..12).map_or(0, |mut length| length.get_u32()));
+        if first <= window { Ok(bytes) } else { map.glance(start, first.min(end - start) as usize) }
     }
 
     /// As [`Segment::slice`], for readers that parse the batches. If the segment was not scanned, the slice ends before
@@ -254,7 +266,7 @@ impl Segment {
 
     /// Returns whether the batch of an index entry is at the entry's position.
     fn is_at(&self, entry: offset_index::Entry) -> bool {
-        let bytes = self.glance(entry.position.into(), self.size());
+        let bytes = self.glance(entry.position.into(), self.size(), FIRST_WINDOW);
         bytes.is_ok_and(|bytes| Batch::parse(&bytes).is_ok_and(|batch| batch.last_offset() == entry.offset))
     }
 
@@ -301,18 +313,28 @@ impl Segment {
 
     /// As [`Segment::walk`], but passes the batch itself.
     pub(crate) fn walk_batches(&self, position: u32, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
-        let bytes = self.glance(position.into(), self.size())?;
-        let mut at = position;
+        let (mut at, size, mut window) = (position, self.size(), FIRST_WINDOW);
         let mut order = Order::new(self.base_offset);
-        for batch in batches(&bytes) {
-            let batch = batch.map_err(|error| self.damaged(at, &error.to_string()))?;
-            order.take(&batch).map_err(|text| self.damaged(at, &text))?;
-            if !visit(at, &batch) {
-                break;
+        loop {
+            let (start, bytes) = (at, self.glance(at.into(), size, window)?);
+            let is_part = u64::from(start) + (bytes.len() as u64) < size;
+            for batch in batches(&bytes) {
+                let batch = match batch {
+                    // The next window begins with this batch.
+                    Err(_) if is_part && at > start => break,
+                    batch => batch.map_err(|error| self.damaged(at, &error.to_string()))?,
+                };
+                order.take(&batch).map_err(|text| self.damaged(at, &text))?;
+                if !visit(at, &batch) {
+                    return Ok(());
+                }
+                at += batch.size_in_bytes() as u32;
             }
-            at += batch.size_in_bytes() as u32;
+            if !is_part || at == start {
+                return Ok(());
+            }
+            window = LARGEST_WINDOW.min(2 * window);
         }
-        Ok(())
     }
 
     fn damaged(&self, at: u32, text: &str) -> io::Error {

@@ -27,7 +27,7 @@ pub struct RealFs;
 impl RealFs {
     /// Returns the machine's file system as a shared one.
     pub fn shared() -> SharedFs {
-        Arc::new(RealFs)
+        super::windows::machine()
     }
 
     /// Returns whether two existing paths are on the same volume, so that files can be linked from one to the other.

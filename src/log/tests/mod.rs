@@ -10,6 +10,9 @@ mod found;
 mod model;
 mod read_only;
 mod transactions;
+mod windows;
+
+use std::cell::Cell;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
@@ -17,6 +20,7 @@ use strandline_record::{BatchBuilder, BatchOptions, Compression, ProducerState, 
 
 use super::fs::SharedFs;
 use super::fs::handles::Handles;
+use super::fs::strict::StrictFs;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
 
 /// The current time in most tests.
@@ -27,13 +31,21 @@ pub(super) fn small() -> LogConfig {
     LogConfig { segment_bytes: 4096, index_interval_bytes: 256, ..LogConfig::default() }
 }
 
-/// Returns options for a log in `dir` of `fs`.
+thread_local! {
+    /// How many logs this test has opened.
+    static OPENED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Returns options for a log in `dir` of `fs`. The first log of a test in `/flights-0`, and every fourth one after it, gets
+/// the file system of Windows.
 pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions {
+    let is_strict = dir == "/flights-0" && OPENED.replace(OPENED.get() + 1).is_multiple_of(4);
+    let fs = if is_strict { StrictFs::as_on_windows(fs.clone()) } else { fs.clone() };
     LogOptions {
         partition: TopicPartition::new("flights", 0),
         dir: dir.into(),
         config,
-        handles: Handles::new(fs.clone(), 64),
+        handles: Handles::new(fs, 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -1,0 +1,32 @@
+//! A [`Map`] that reads its file. Each slice is a copy, so it does not keep the file from being cut or deleted.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{File, Map};
+
+/// The first `len` bytes of a file, which may have fewer so far.
+#[derive(Debug)]
+pub(super) struct ReadingMap {
+    pub(super) file: Arc<dyn File>,
+    pub(super) len: u64,
+}
+
+impl Map for ReadingMap {
+    fn len(&self) -> u64 {
+        self.len
+    }
+
+    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        if start.checked_add(len as u64).is_none_or(|end| end > self.len) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map"));
+        }
+        let mut bytes = vec![0; len];
+        match self.file.read_at(start, &mut bytes)? == len {
+            true => Ok(bytes.into()),
+            false => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a slice past the end of a file")),
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! A file system for tests that refuses whatever Windows or Wine refuses, and so shows on Linux what would fail there.
+//!
+//! - An open file cannot be replaced, and a folder with an open file cannot be renamed or removed. A file is open if it
+//!   is open, mapped or locked by any of its names.
+//! - A deleted file keeps its name while it is open. The name cannot be opened, renamed or used for another file.
+//! - A rename cannot replace a folder.
+//! - A map cannot be longer than its file, and a mapped file cannot shrink.
+//! - A file that is open for reading cannot be synced, and a locked file cannot be read.
+//! - Names that differ only in case are one name. Names of devices and names with a colon are refused.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::names::is_device;
+use super::windows::WindowsFs;
+use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume};
+
+/// A strict view of a disk in memory; see the module. Clones know the same open files.
+#[derive(Debug, Clone)]
+pub struct StrictFs {
+    under: SharedFs,
+    state: Arc<Mutex<State>>,
+}
+
+/// [`Stat::id`].
+type Id = (u64, u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    Open,
+    Mapped,
+    Locked,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    next_number: u64,
+    uses: BTreeMap<u64, (Id, Usage)>,
+    /// The names that are removed when their file is closed.
+    deleted: BTreeMap<PathBuf, Id>,
+    /// How many more renames and removals are refused.
+    scanned: usize,
+}
+
+impl State {
+    fn is_open(&self, id: Id) -> bool {
+        self.uses.values().any(|(used, _)| *used == id)
+    }
+
+    fn has(&self, id: Id, usage: Usage) -> bool {
+        self.uses.values().any(|used| *used == (id, usage))
+    }
+
+    fn check_name(&self, path: &Path) -> io::Result<()> {
+        refuse_if(self.deleted.contains_key(path), path, "is deleted, and still open")
+    }
+
+    fn check_scanner(&mut self, path: &Path) -> io::Result<()> {
+        let is_scanned = self.scanned > 0;
+        self.scanned = self.scanned.saturating_sub(1);
+        refuse_if(is_scanned, path, "is open in a virus scanner")
+    }
+}
+
+fn refuse_if(is_refused: bool, path: &Path, reason: &str) -> io::Result<()> {
+    match is_refused {
+        true => Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", path.display()))),
+        false => Ok(()),
+    }
+}
+
+impl StrictFs {
+    /// Wraps a disk. It knows only the files that are opened through it, as after a restart of the machine.
+    pub fn new(under: SharedFs) -> StrictFs {
+        StrictFs { under, state: Arc::default() }
+    }
+
+    /// Returns a disk as a broker on Windows gets it: strict, and inside a [`WindowsFs`] that does not pause.
+    pub fn as_on_windows(under: SharedFs) -> SharedFs {
+        WindowsFs::over(Arc::new(StrictFs::new(under)), Duration::ZERO)
+    }
+
+    /// Refuses the next `count` renames and removals, as while a virus scanner has the file open.
+    pub fn scan(&self, count: usize) {
+        self.state.lock().scanned = count;
+    }
+
+    /// Returns a path as it is spelt on the disk.
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
+            return Ok(path.to_owned());
+        };
+        if is_device(name) || name.contains(':') {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name} cannot be the name of a file")));
+        }
+        if self.under.stat(path)?.is_some() {
+            return Ok(path.to_owned());
+        }
+        let parent = self.resolve(parent)?;
+        let entries = self.under.list(&parent).unwrap_or_default();
+        let found = entries.iter().find(|entry| entry.name.eq_ignore_ascii_case(name));
+        Ok(parent.join(found.map_or(name, |entry| &entry.name)))
+    }
+
+    fn id(&self, path: &Path) -> io::Result<Id> {
+        Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
+    }
+
+    /// Refuses if a file in the folder `dir`, at any depth, is open.
+    fn check_closed(&self, state: &State, dir: &Path) -> io::Result<()> {
+        self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
+            let path = dir.join(entry.name);
+            match entry.is_dir {
+                true => self.check_closed(state, &path),
+                false => refuse_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
+            }
+        })
+    }
+
+    fn begin(&self, state: &mut State, id: Id, usage: Usage) -> Use {
+        state.next_number += 1;
+        state.uses.insert(state.next_number, (id, usage));
+        Use { fs: self.clone(), number: state.next_number, id }
+    }
+}
+
+impl FileSystem for StrictFs {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        state.check_name(&path)?;
+        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, Usage::Mapped));
+        refuse_if(is_cut, &path, "is mapped, and so cannot shrink")?;
+        let under = self.under.open(&path, mode)?;
+        let used = self.begin(&mut state, self.id(&path)?, Usage::Open);
+        Ok(Arc::new(StrictFile { under, path, mode, used }))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+        self.under.list(&self.resolve(dir)?)
+    }
+
+    fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
+        self.under.stat(&self.resolve(path)?)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let _state = self.state.lock();
+        self.under.create_dir_all(&self.resolve(dir)?)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (mut state, from, to) = (self.state.lock(), self.resolve(from)?, self.resolve(to)?);
+        state.check_scanner(&from)?;
+        state.check_name(&from)?;
+        self.check_closed(&state, &from)?;
+        if let Some(old) = self.under.stat(&to)? {
+            refuse_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
+            refuse_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
+        }
+        self.under.rename(&from, &to)
+    }
+
+    fn reflink(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
+        let (state, file) = (self.state.lock(), self.resolve(file)?);
+        state.check_name(&file)?;
+        self.under.link(&file, &self.resolve(name)?)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        state.check_scanner(&path)?;
+        state.check_name(&path)?;
+        let id = self.id(&path)?;
+        if !state.is_open(id) {
+            return self.under.remove_file(&path);
+        }
+        state.deleted.insert(path, id);
+        Ok(())
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let (mut state, dir) = (self.state.lock(), self.resolve(dir)?);
+        state.check_scanner(&dir)?;
+        self.check_closed(&state, &dir)?;
+        self.under.remove_dir_all(&dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.under.sync_dir(&self.resolve(dir)?)
+    }
+
+    fn volume(&self, dir: &Path) -> io::Result<Volume> {
+        self.under.volume(&self.resolve(dir)?)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        state.check_name(&path)?;
+        let under = self.under.lock(&path)?;
+        Ok(Box::new(StrictLock { under, _used: self.begin(&mut state, self.id(&path)?, Usage::Locked) }))
+    }
+
+    fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
+        self.under.lock_holder(&self.resolve(path)?)
+    }
+}
+
+/// Keeps a file open until it is dropped.
+#[derive(Debug)]
+struct Use {
+    fs: StrictFs,
+    number: u64,
+    id: Id,
+}
+
+impl Drop for Use {
+    fn drop(&mut self) {
+        let mut state = self.fs.state.lock();
+        state.uses.remove(&self.number);
+        if !state.is_open(self.id) {
+            // Closing a file reports no error.
+            state.deleted.extract_if(.., |_, id| *id == self.id).for_each(|(path, _)| {
+                let _ = self.fs.under.remove_file(&path);
+            });
+        }
+    }
+}
+
+#[derive(Debug)]
+struct StrictFile {
+    under: Arc<dyn File>,
+    path: PathBuf,
+    mode: OpenMode,
+    used: Use,
+}
+
+impl StrictFile {
+    fn is(&self, usage: Usage) -> bool {
+        self.used.fs.state.lock().has(self.used.id, usage)
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        refuse_if(self.mode == OpenMode::Read, &self.path, "is open for reading only")
+    }
+}
+
+impl File for StrictFile {
+    fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        self.check_writable()?;
+        self.under.write_at(position, parts)
+    }
+
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        refuse_if(self.is(Usage::Locked), &self.path, "is locked")?;
+        self.under.read_at(position, buffer)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.under.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.check_writable()?;
+        refuse_if(len < self.len()? && self.is(Usage::Mapped), &self.path, "is mapped, and so cannot shrink")?;
+        self.under.set_len(len)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.check_writable()?;
+        self.under.sync()
+    }
+
+    fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
+        refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
+        let (under, fs) = (self.under.map(len)?, &self.used.fs);
+        let used = fs.begin(&mut fs.state.lock(), self.used.id, Usage::Mapped);
+        Ok(Arc::new(StrictMap { under, used: Arc::new(used) }))
+    }
+}
+
+#[derive(Debug)]
+struct StrictMap {
+    under: Arc<dyn Map>,
+    used: Arc<Use>,
+}
+
+impl Map for StrictMap {
+    fn len(&self) -> u64 {
+        self.under.len()
+    }
+
+    fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        Ok(Bytes::from_owner(Slice { bytes: self.under.slice(start, len)?, _used: self.used.clone() }))
+    }
+}
+
+/// Bytes that keep their file mapped.
+struct Slice {
+    bytes: Bytes,
+    _used: Arc<Use>,
+}
+
+impl AsRef<[u8]> for Slice {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[derive(Debug)]
+struct StrictLock {
+    under: Box<dyn FileLock>,
+    _used: Use,
+}
+
+impl FileLock for StrictLock {
+    fn set_holder(&self, text: &str) -> io::Result<()> {
+        self.under.set_holder(text)
+    }
+
+    fn sync_volume(&self) -> io::Result<()> {
+        self.under.sync_volume()
+    }
+}
