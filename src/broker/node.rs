@@ -11,6 +11,7 @@ use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::metrics::Metrics;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{Values, broker as key};
+use strandline_log::fs::names::NameRules;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::Str;
 use tokio::sync::watch;
@@ -26,6 +27,8 @@ pub struct Node {
     pub cluster_id: Str,
     /// The data dir's id.
     pub directory_id: Uuid,
+    /// How the volume of the data dir treats the names of folders.
+    pub(super) name_rules: NameRules,
     /// `broker.rack`.
     pub rack: Option<Str>,
     /// The epoch of this broker's registration; -1 before it is registered.

@@ -195,6 +195,7 @@ impl Broker {
             id: node_id,
             cluster_id: Str::from(meta.cluster_id),
             directory_id: meta.directory_id,
+            name_rules: dir.name_rules(),
             rack: values.get(key::BROKER_RACK).map(Str::from),
             epoch: AtomicI64::new(-1),
             endpoints: OnceLock::new(),

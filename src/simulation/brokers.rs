@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::strict::StrictFs;
 use strandline_log::fs::watched::WatchedFs;
 use strandline_log::{Handles, LogConfig, LogDir, ReadError};
 use strandline_metadata::Image;
@@ -79,6 +81,9 @@ pub(super) struct Up {
     pub(super) shown: BTreeMap<i32, Offset>,
 }
 
+/// The broker that has the file system of Windows.
+const ON_WINDOWS: NodeId = 1;
+
 /// A machine. Its disk and its clock outlive its broker.
 pub(super) struct Node {
     pub(super) fs: Arc<MemoryFs>,
@@ -140,7 +145,8 @@ impl World {
         (node.full, node.stopped) = (false, None);
         let failed = Arc::new(AtomicBool::new(false));
         let has_failed = failed.clone();
-        let fs = WatchedFs::of(node.fs.clone(), move |_, _| has_failed.store(true, Ordering::Relaxed));
+        let disk: SharedFs = if id == ON_WINDOWS { StrictFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
+        let fs = WatchedFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
         let dir = LogDir::open(Handles::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();

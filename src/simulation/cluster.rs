@@ -18,7 +18,9 @@ use strandline_coordinator::transactions::{Answer, Call, Marker};
 use strandline_coordinator::{
     Coordinator, GroupShard, ReplyToken, StepOf, TransactionEnd, TransactionEnded, TransactionShard,
 };
+use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::{MemoryFs, choices};
+use strandline_log::fs::strict::StrictFs;
 use strandline_log::{Admission, Guard, Handles, LogConfig, LogDir, Origin};
 use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRecord};
 use strandline_metadata::{Image, MetadataRecord};
@@ -88,7 +90,9 @@ impl Broker {
 
     pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
         self.epoch += 1;
-        let dir = LogDir::open(Handles::new(self.fs.clone(), 64), Path::new("/data"), "test").unwrap();
+        // Every fourth start is one on Windows.
+        let fs: SharedFs = if self.epoch % 4 == 2 { StrictFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
+        let dir = LogDir::open(Handles::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
         let spec = PartitionSpec {

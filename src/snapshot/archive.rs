@@ -7,6 +7,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_log::fs::names::create_folder;
 use strandline_log::fs::{File, FileSystem, OpenMode};
 
 use super::CopyError;
@@ -113,6 +114,8 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
     let mut unpacking = || -> io::Result<()> {
         let zstd = zstd::stream::read::Decoder::new(Stream { file: file.clone(), at: 0 })?;
         let mut tar = tar::Archive::new(zstd);
+        let mut folder = to.to_owned();
+        fs.create_dir_all(to)?;
         for entry in tar.entries()? {
             let mut entry = entry?;
             let (given, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
@@ -126,8 +129,9 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
             };
             last = name.display().to_string();
             let path = to.join(&name);
-            if let Some(dir) = path.parent() {
-                fs.create_dir_all(dir)?;
+            if let Some(dir) = path.parent().filter(|dir| *dir != to && *dir != folder) {
+                create_folder(fs, dir)?;
+                folder = dir.to_owned();
             }
             let mut out =
                 io::BufWriter::with_capacity(BUFFER, Stream { file: fs.open(&path, OpenMode::Fresh)?, at: 0 });
@@ -138,6 +142,9 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
         io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop)
     };
     unpacking().map_err(|error| {
+        if error.kind() == io::ErrorKind::InvalidFilename {
+            return CopyError::file(from)(error);
+        }
         let place = if last.is_empty() { String::new() } else { format!(" after {last}") };
         CopyError::file(from)(io::Error::new(
             error.kind(),

@@ -12,6 +12,7 @@ use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_controller::{ControllerError, Voter, write_metadata};
 use strandline_log::checkpoint::{self, Offsets};
 use strandline_log::dir::CLEAN_SHUTDOWN;
+use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{Durability, FileSystem, SharedFs, replace_file};
 use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_log::{Handles, Log, LogConfig, LogOptions, StorageError, copy_log};
@@ -201,6 +202,8 @@ pub fn assemble(
     }
     let chosen = choose(image, parts, spec.topics)?;
     fs.create_dir_all(root).map_err(CopyError::file(root))?;
+    let topics = image.topics().map(|topic| topic.name.as_str()).filter(|topic| is_copied(topic, spec.topics));
+    check_topics(fs.as_ref(), root, topics).map_err(CopyError::file(root))?;
     for (id, (part, _)) in &chosen {
         let name = id.to_string();
         let (from, to) = (part.dir.join(&name), root.join(&name));

@@ -14,6 +14,7 @@ use strandline_broker::is_tiered;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_config::{Values, topic as key};
 use strandline_controller::read_metadata;
+use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{Durability, FileSystem, SharedFs};
 use strandline_log::{checkpoint, copy_log};
 use strandline_metadata::ResourceType;
@@ -133,6 +134,7 @@ impl Restoring<'_> {
         let fs = self.fs.as_ref();
         fs.create_dir_all(staged).map_err(CopyError::file(staged))?;
         let image = read_metadata(fs, self.root)?.unwrap_or_default();
+        check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
         let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
         let mut copy = Assembled::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
         for folder in manifest.folders() {

@@ -41,6 +41,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "src/common/log_levels.rs",
             "src/common/clock.rs",
             "src/log/fs/real.rs",
+            "src/log/fs/windows.rs",
             "src/security/files.rs",
             "src/python/",
         ],

@@ -10,7 +10,7 @@ use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker as key;
 use strandline_metadata::image::Configs;
 use strandline_metadata::plan::{self, CreateTopic};
-use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metadata::topic_name::{INTERNAL_TOPICS, METADATA_TOPIC};
 use strandline_metadata::{Image, MetadataRecord, Refusal};
 use strandline_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
@@ -42,9 +42,11 @@ impl ClusterMetadata {
         quota: Arc<MutationQuota>,
         validate_only: bool,
     ) -> ForClient<Vec<Result<MadeTopic, Refusal>>> {
-        let values = self.node.values();
+        let (values, name_rules) = (self.node.values(), self.node.name_rules);
         let decide = move |image: &Image| {
             let mut all = Vec::new();
+            // Names that the image may lack: internal topics, and earlier topics of this request.
+            let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
             let made = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
                     let sentence = format!(
@@ -57,9 +59,14 @@ impl ClusterMetadata {
                     internal.complete(&mut new_topic, &values, registered_brokers(image));
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
+                let others = image.topics().map(|topic| topic.name.as_str()).chain(taken.iter().map(String::as_str));
+                if let Some(sentence) = name_rules.refusal(&new_topic.name, others) {
+                    return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
+                }
                 let made = MadeTopic::of(&records, new_topic.configs, validate_only);
                 quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
                 all.extend(records);
+                taken.push(new_topic.name);
                 Ok(made)
             });
             Ok((made.collect(), all))

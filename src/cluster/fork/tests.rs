@@ -12,11 +12,14 @@ use strandline_client::producer::{Producer, Record};
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;
 use strandline_config::{Scope, Values};
+use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_record::batches;
 use strandline_security::Security;
 
 use crate::{BrokerSettings, ForkOptions, LocalCluster};
+
+mod windows;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -30,8 +33,8 @@ fn run(test: impl Future<Output = ()>) {
     });
 }
 
-async fn cluster(brokers: i32) -> LocalCluster {
-    let mut settings = BrokerSettings::new().with_file_system(Arc::new(MemoryFs::new())).without_sync();
+async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
+    let mut settings = BrokerSettings::new().with_file_system(fs).without_sync();
     if brokers == 1 {
         settings.set("log.dirs", "/data");
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
@@ -106,8 +109,8 @@ async fn numbers(cluster: &LocalCluster, topic: &str) -> Vec<u32> {
     numbers
 }
 
-async fn forks_everything(brokers: i32) {
-    let original = cluster(brokers).await;
+async fn forks_everything(fs: SharedFs, brokers: i32) {
+    let original = cluster(fs, brokers).await;
     let replicas = brokers.min(3) as i16;
     create(&original, "t", replicas).await;
     create(&original, "empty", replicas).await;
@@ -148,10 +151,10 @@ async fn forks_everything(brokers: i32) {
 
 #[test]
 fn a_fork_of_one_broker_has_everything_and_is_independent() {
-    run(forks_everything(1));
+    run(forks_everything(Arc::new(MemoryFs::new()), 1));
 }
 
 #[test]
 fn a_fork_of_three_brokers_has_everything_and_is_independent() {
-    run(forks_everything(3));
+    run(forks_everything(Arc::new(MemoryFs::new()), 3));
 }

@@ -78,7 +78,7 @@ pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
     if is_device(name) && reserves_devices(fs, dir) {
         return refused(format!("the folder {name} {DEVICE}: keep this topic on another system"));
     }
-    // A volume that tells cases apart hardly ever has this name, and so is not listed.
+    // A volume that distinguishes case hardly ever has this name, and so is not listed.
     let other = in_other_case(name);
     if other == name || fs.stat(&dir.join(other))?.is_none() || fs.stat(folder)?.is_none() {
         return Ok(());
@@ -87,7 +87,7 @@ pub fn check_folder(fs: &dyn FileSystem, folder: &Path) -> io::Result<()> {
     match entries.iter().find(|entry| differ_in_case(&entry.name, name)) {
         Some(other) if entries.iter().all(|entry| entry.name != name) => refused(format!(
             "{name} would share the folder {} of another topic, because this volume ignores case: delete one of the \
-             topics, or use a volume that tells cases apart",
+             topics, or use a volume that distinguishes case",
             other.name
         )),
         _ => Ok(()),
