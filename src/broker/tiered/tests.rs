@@ -18,6 +18,7 @@ use strandline_common::transport::Tcp;
 use strandline_config::Values;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::strict::StrictFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
@@ -202,7 +203,7 @@ async fn open(
         socket_clock: SystemClock::shared(),
         transport: Tcp::shared(),
         metrics: Metrics::default(),
-        file_system: Arc::new(fs.clone()),
+        file_system: StrictFs::as_on_windows(Arc::new(fs.clone())),
         durable: false,
         cluster_id: None,
         controller_listener: None,

@@ -156,5 +156,5 @@ fn a_fork_of_one_broker_has_everything_and_is_independent() {
 
 #[test]
 fn a_fork_of_three_brokers_has_everything_and_is_independent() {
-    run(forks_everything(Arc::new(MemoryFs::new()), 3));
+    run(forks_everything(windows::windows(&MemoryFs::new()), 3));
 }

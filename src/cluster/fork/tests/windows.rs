@@ -2,10 +2,11 @@
 
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::strict::StrictFs;
+use strandline_snapshot::{RestoreOptions, restore};
 
 use super::*;
 
-fn windows(disk: &MemoryFs) -> SharedFs {
+pub(super) fn windows(disk: &MemoryFs) -> SharedFs {
     StrictFs::as_on_windows(Arc::new(disk.clone()))
 }
 
@@ -27,8 +28,27 @@ async fn delete(cluster: &LocalCluster, topic: &str) {
 }
 
 #[test]
-fn a_fork_has_everything_and_is_independent() {
-    run(forks_everything(windows(&MemoryFs::new()), 3));
+fn a_snapshot_replaces_an_older_one_and_is_restored() {
+    run(async {
+        let fs = windows(&MemoryFs::new());
+        let broker = cluster(fs.clone(), 1).await;
+        fill(&broker, "t", 0..4).await;
+        let paths = ["/backups/folder", "/backups/packed.tar.zst"].map(Path::new);
+        for path in paths.iter().chain(&paths) {
+            broker.snapshot(path, None).await.unwrap();
+        }
+        assert_eq!(fs.list(Path::new("/backups")).unwrap().len(), 2, "no workspace is left");
+        let (values, now) = (broker.broker_values().unwrap(), broker.now());
+        let options = RestoreOptions { nodes: vec![broker.members.first().id], durable: true, ..Default::default() };
+        broker.stop_all().await.unwrap();
+        for path in paths {
+            fs.remove_dir_all(Path::new("/data")).unwrap();
+            restore(&fs, path, Path::new("/data"), &options, &values, now).unwrap();
+            let restored = cluster(fs.clone(), 1).await;
+            assert_eq!(numbers(&restored, "t").await, [0, 1, 2, 3]);
+            restored.stop_all().await.unwrap();
+        }
+    });
 }
 
 #[test]
