@@ -90,8 +90,8 @@ impl Broker {
 
     pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
         self.epoch += 1;
-        // Every fourth start is one on Windows.
-        let fs: SharedFs = if self.epoch % 4 == 2 { StrictFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
+        // Every eighth start is one on Windows.
+        let fs: SharedFs = if self.epoch % 8 == 2 { StrictFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(Handles::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };

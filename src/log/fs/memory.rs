@@ -242,10 +242,9 @@ impl Folders {
         match op {
             // The root always exists.
             Op::CreateDir { path } if path.parent().is_some() => _ = self.0.insert(path.clone(), index),
-            Op::Remove { path } => self.0.retain(|name, _| !name.starts_with(path)),
+            Op::Remove { path } => at_or_below(&self.0, path).iter().for_each(|name| _ = self.0.remove(name)),
             Op::Rename { from, to } => {
-                let moved: Vec<_> = self.0.keys().filter(|name| name.starts_with(from)).cloned().collect();
-                for name in moved {
+                for name in at_or_below(&self.0, from) {
                     if let (Some(made), Ok(rest)) = (self.0.remove(&name), name.strip_prefix(from)) {
                         self.0.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, made);
                     }
@@ -254,6 +253,11 @@ impl Folders {
             _ => {}
         }
     }
+}
+
+/// Returns `path` and the paths in it, which sort directly after it.
+fn at_or_below<T>(names: &BTreeMap<PathBuf, T>, path: &Path) -> Vec<PathBuf> {
+    names.range(path.to_owned()..).map(|(name, _)| name).take_while(|name| name.starts_with(path)).cloned().collect()
 }
 
 impl Op {
@@ -323,15 +327,14 @@ impl Files {
                 self.names.insert(path.clone(), Node::Dir);
             }
             Op::Rename { from, to } => {
-                let moved: Vec<_> = self.names.keys().filter(|name| name.starts_with(from)).cloned().collect();
-                for name in moved {
+                for name in at_or_below(&self.names, from) {
                     if let (Some(node), Ok(rest)) = (self.names.remove(&name), name.strip_prefix(from)) {
                         let name = if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) };
                         self.names.insert(name, node);
                     }
                 }
             }
-            Op::Remove { path } => self.names.retain(|name, _| !name.starts_with(path)),
+            Op::Remove { path } => at_or_below(&self.names, path).iter().for_each(|name| _ = self.names.remove(name)),
             Op::Sync { .. } | Op::SyncDir { .. } | Op::SyncAll | Op::Failed => {}
         }
     }

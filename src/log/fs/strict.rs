@@ -146,7 +146,7 @@ impl FileSystem for StrictFs {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
-        self.under.stat(&self.resolve(path)?)
+        self.under.stat(path)?.map_or_else(|| self.under.stat(&self.resolve(path)?), |stat| Ok(Some(stat)))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
