@@ -8,10 +8,9 @@ use strandline_client::admin::Admin;
 use strandline_config::Scope;
 use strandline_console::{self as console, Options};
 use strandline_registry::client::RegistryClient;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::Failure;
 use super::connect::{self, Connect};
+use super::{Failure, os};
 
 /// How long the console waits for a request to the cluster, so that the page can say what is wrong.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
@@ -52,7 +51,7 @@ impl Console {
             let registry = registry.map(|settings| {
                 Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()))
             });
-            let mut terminate = signal(SignalKind::terminate())?;
+            let mut terminate = os::terminations()?;
             let admin = Admin::new(connector, &values)?;
             // A wrong address is reported here, and not in the page.
             admin.network().any().await?;
@@ -77,8 +76,9 @@ impl Console {
 /// Opens the page in the user's browser.
 fn open(url: &str) {
     let (null, ignored) = (std::process::Stdio::null, std::process::Stdio::null());
-    let opened = std::process::Command::new("xdg-open").arg(url).stdout(null()).stderr(ignored).spawn();
+    let (program, arguments) = os::BROWSER;
+    let opened = std::process::Command::new(program).args(arguments).arg(url).stdout(null()).stderr(ignored).spawn();
     if let Err(error) = opened {
-        eprintln!("strandline: no browser was opened (xdg-open: {error}): open {url} yourself");
+        eprintln!("strandline: no browser was opened ({program}: {error}): open {url} yourself");
     }
 }

@@ -1,8 +1,6 @@
 //! `strandline init`: writes the files of a new cluster with TLS, users and access control.
 
-use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -10,7 +8,7 @@ use strandline_cluster::{NewCluster, NewFile};
 use strandline_common::clock::SystemClock;
 use strandline_log::fs::RealFs;
 
-use super::Failure;
+use super::{Failure, os};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline init secure --user alice\n         \
@@ -47,7 +45,7 @@ impl Init {
             false => self.hosts.clone(),
         };
         let now = SystemClock::shared().now();
-        let make = |path: &Path| match DirBuilder::new().mode(0o700).create(path) {
+        let make = |path: &Path| match os::create_private_folder(path) {
             Err(cause) if cause.kind() == ErrorKind::AlreadyExists => {
                 Err(Failure::Sentence(format!("{} exists already: name a new folder", path.display())))
             }
@@ -90,11 +88,14 @@ impl Init {
         println!("  {shown}/ca.key signs certificates that every node trusts: keep it away from the nodes.");
         println!("  The certificates are valid until {until}: replace keystore.pem of each node before that.");
         println!("  server.properties has the password of the brokers, and admin.properties that of admin.");
+        if !os::HAS_PRIVATE_FILES {
+            println!("  The keys and passwords are not protected: every user who can read {shown} can read them.");
+            println!("  Keep that folder in your user profile, or restrict it with icacls.");
+        }
         Ok(())
     }
 }
 
 fn write(path: &Path, file: &NewFile) -> std::io::Result<()> {
-    let mode = if file.is_secret { 0o600 } else { 0o644 };
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?.write_all(file.text.as_bytes())
+    os::create_file(path, file.is_secret)?.write_all(file.text.as_bytes())
 }

@@ -18,6 +18,7 @@ mod format;
 mod groups;
 mod init;
 mod load;
+mod os;
 mod output;
 mod produce;
 mod quotas;
@@ -122,6 +123,11 @@ impl<E: fmt::Display> From<E> for Failure {
 
 /// Runs the command in `args` (program name first) and returns the exit code.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
+    let args = args.into_iter().collect();
+    os::with_large_stack(|| parse_and_run(args))
+}
+
+fn parse_and_run(args: Vec<OsString>) -> i32 {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => {

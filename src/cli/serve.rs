@@ -10,9 +10,8 @@ use strandline_cluster::{BrokerSettings, RunningBroker, StartError, check_single
 use strandline_common::log_levels;
 use strandline_security::Secret;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::Failure;
+use super::{Failure, os};
 
 /// The default address: only this machine can connect, because there is no authentication yet.
 const LISTEN: &str = "127.0.0.1:9092";
@@ -60,7 +59,7 @@ impl Serve {
     fn serve(self, runtime: &Runtime) -> Result<(), Failure> {
         if self.for_parent {
             return runtime.block_on(async {
-                let mut terminate = signal(SignalKind::terminate())?;
+                let mut terminate = os::terminations()?;
                 serve_for_parent(async move { terminate.recv().await.unwrap_or_default() }).await?;
                 Ok(())
             });
@@ -97,8 +96,8 @@ impl Serve {
         }
         check_single(&settings)?;
         runtime.block_on(async {
-            let mut terminate = signal(SignalKind::terminate())?;
-            let mut interrupt = signal(SignalKind::interrupt())?;
+            let mut terminate = os::terminations()?;
+            let mut interrupt = os::interrupts()?;
             let stopped = async {
                 tokio::select! {
                     _ = terminate.recv() => {}
@@ -126,5 +125,5 @@ impl Serve {
 
 /// Returns whether the log has colours: only on a terminal, and not if `NO_COLOR` has any value.
 fn colours(no_color: Option<&OsStr>) -> bool {
-    std::io::stderr().is_terminal() && no_color.is_none_or(OsStr::is_empty)
+    std::io::stderr().is_terminal() && no_color.is_none_or(OsStr::is_empty) && os::enable_colours()
 }

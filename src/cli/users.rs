@@ -4,20 +4,18 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
 use strandline_client::admin::Admin;
 use strandline_config::Scope;
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
+use super::{Failure, os};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline users set alice --command-config admin.properties\n         \
@@ -104,34 +102,33 @@ impl Users {
 }
 
 /// Waits for Ctrl-C, and ends the process with a terminal that shows what is typed.
-fn end_on_interrupt(shown: &Termios) -> std::io::Result<()> {
+fn end_on_interrupt(shown: &os::InputMode) -> std::io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut interrupt = os::interrupts()?;
         interrupt.recv().await;
         std::io::Result::Ok(())
     })?;
-    tcsetattr(std::io::stdin(), OptionalActions::Now, shown)?;
+    shown.set()?;
     std::process::exit(130)
 }
 
 /// Reads a password from stdin, which shows nothing of it in a terminal.
 fn read_password(user: &str) -> Result<Secret, Failure> {
     let stdin = std::io::stdin();
-    let hidden = stdin.is_terminal().then(|| tcgetattr(&stdin)).transpose()?;
+    let hidden = stdin.is_terminal().then(os::InputMode::current).transpose()?;
     if let Some(shown) = &hidden {
         eprint!("Password of {user}: ");
         std::io::stderr().flush()?;
-        let mut quiet = shown.clone();
-        quiet.local_modes.remove(LocalModes::ECHO);
+        let quiet = shown.without_echo();
         let shown = shown.clone();
         std::thread::spawn(move || end_on_interrupt(&shown));
-        tcsetattr(&stdin, OptionalActions::Now, &quiet)?;
+        quiet.set()?;
     }
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
     if let Some(shown) = &hidden {
-        tcsetattr(&stdin, OptionalActions::Now, shown)?;
+        shown.set()?;
         eprintln!();
     }
     read?;

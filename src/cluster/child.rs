@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+pub(super) use rustix::process::Signal;
+use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, kill_process, waitid};
 use tokio::sync::{oneshot, watch};
 
 use super::orders::{FromChild, ProcessLine, ToChild};
@@ -188,6 +189,11 @@ impl Child {
             last => format!("{exit}; the last lines of its log:\n{}", last.join("\n")),
         }
     }
+}
+
+/// Ends this process at once, without destructors.
+pub(super) fn kill_this_process() {
+    let _ = kill_process(getpid(), Signal::KILL);
 }
 
 /// Reads the answers of a process until it ends, and reaps it.

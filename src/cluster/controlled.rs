@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use rustix::process::{Signal, getpid, kill_process};
 use strandline_broker::BrokerCut;
 use strandline_log::fs::faulty::Faults;
 use tokio::sync::mpsc;
@@ -39,7 +38,7 @@ pub enum ControlError {
 /// [`ControlError`].
 pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<(), ControlError> {
     #[cfg(target_os = "linux")]
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
+    rustix::process::set_parent_process_death_signal(Some(super::child::Signal::KILL)).map_err(io::Error::from)?;
     let (sender, mut orders) = mpsc::unbounded_channel();
     let subject = Arc::new(Mutex::default());
     let listening = subject.clone();
@@ -110,7 +109,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
             _ => drop(orders.send(order)),
         }
     }
-    let _ = kill_process(getpid(), Signal::KILL);
+    super::child::kill_this_process();
 }
 
 fn reply(id: u64, message: FromChild) -> io::Result<()> {

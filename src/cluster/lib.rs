@@ -13,7 +13,7 @@
 //! | `fork`, `snapshots` | forks of a running cluster, and its snapshots |
 //! | `runner` | running a broker in this process or in a process of its own |
 //! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
-//! | `child`, `controlled` | the parent's and the child's side of a broker's process |
+//! | `child`, `controlled` | the parent's and the child's side of a broker's process; `child_windows` refuses to start one |
 //! | `links`, `network` | the faults of the links between brokers, and their implementation |
 //! | `health`, `waits` | the health of a cluster, and other conditions to wait for |
 //! | `console` | what the console's page can change in a cluster |
@@ -26,6 +26,7 @@
 
 mod access;
 mod ca;
+#[cfg_attr(windows, path = "child_windows.rs")]
 mod child;
 mod console;
 mod controlled;

@@ -130,7 +130,8 @@ impl NewCluster {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let folder = format!("node-{id}");
             let (certificate, key) = authority.certify(&folder, names_of(&place.host))?;
-            let path = format!("{target}/{folder}");
+            // In a properties file, a backslash begins an escape.
+            let path = format!("{target}/{folder}").replace('\\', r"\\");
             let settings = settings(id, places.len(), place, &path, &controllers, &passwords[0].1);
             nodes.push(NewNode {
                 folder,

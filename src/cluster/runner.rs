@@ -13,14 +13,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use rustix::process::Signal;
 use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
 use strandline_log::fs::faulty::{DiskFault, Faults};
 use strandline_protocol::ErrorCode;
 use tokio::sync::watch;
 
-use super::child::{Child, Gone};
+use super::child::{Child, Gone, Signal};
 use super::network::Network;
 use super::orders::{Answer, Birth, Bound, FromChild, Order, Subject, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};

@@ -12,6 +12,7 @@ use std::time::Duration;
 use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
 use strandline_common::ids::NodeId;
 use strandline_common::metrics::Metrics;
+use strandline_common::os::host_name;
 use strandline_config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
 use strandline_config::{ConfigError, Values, broker as key, rules};
 use strandline_controller::Voter;
@@ -451,12 +452,7 @@ fn advertised_controller(properties: &Values, server: &Server) -> Result<(String
     let host = if is_kerberos { spec.endpoint.host.clone() } else { address.ip().to_string() };
     let (host, port) =
         listener::advertised_controller(properties, &host, address.port()).map_err(StartError::Listeners)?;
-    Ok((if host.is_empty() { nodename() } else { host }, port))
-}
-
-/// Returns the name of this machine.
-fn nodename() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    Ok((if host.is_empty() { host_name() } else { host }, port))
 }
 
 /// Returns the addresses of all listeners for other nodes and clients: `advertised.listeners`, or the bound ones, with
@@ -479,7 +475,7 @@ fn advertised_endpoints(properties: &Values, clients: &[Server]) -> Result<Vec<B
                     endpoint.host
                 ));
             }
-            (true, _) => nodename(),
+            (true, _) => host_name(),
             (false, _) => endpoint.host.clone(),
         };
         endpoints.push(BrokerEndpoint {

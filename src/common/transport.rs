@@ -62,7 +62,7 @@ impl Transport for Tcp {
         Box::pin(async move {
             let listener = match host {
                 // One socket for IPv4 and IPv6, if the machine has IPv6.
-                "" => match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
+                "" => match bind_both_families(port).await {
                     Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?
                     }
@@ -81,6 +81,20 @@ impl Transport for Tcp {
             Ok(Box::new(stream) as BoxStream)
         })
     }
+}
+
+#[cfg(unix)]
+async fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await
+}
+
+/// On Windows, a socket for IPv6 accepts IPv4 only on request.
+#[cfg(windows)]
+async fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let socket = tokio::net::TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(1024)
 }
 
 impl Listener for TcpListener {

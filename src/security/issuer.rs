@@ -70,7 +70,10 @@ impl Issuer {
                 return Err(SetupError(sentence));
             }
             Some(url) => match url.strip_prefix("file:") {
-                Some(path) => KeySource::File(format!("/{}", path.trim_start_matches('/'))),
+                Some(path) => {
+                    let path = format!("/{}", path.trim_start_matches('/'));
+                    KeySource::File(strandline_common::os::path_in_url(&path).to_owned())
+                }
                 None => {
                     let parsed = Url::parse(&url).ok_or_else(|| {
                         let must = "it must be https://..., http://... or file:///...";

@@ -8,8 +8,9 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use strandline_common::os::{FileExt, sync_dir};
 
 /// A multiple of the block size of usual disks.
 const ALIGNMENT: usize = 4096;
@@ -26,13 +27,13 @@ fn create_folder(folder: &Path) -> io::Result<()> {
     let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
     create_folder(parent)?;
     fs::create_dir_all(folder)?;
-    File::open(parent)?.sync_all()
+    sync_dir(parent)
 }
 
 /// Makes a new file survive a power loss, with its name.
 pub(super) fn sync(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Writes bytes at a position.

@@ -23,6 +23,7 @@ use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use parking_lot::RwLock;
+use strandline_common::os;
 
 use cloud::Cloud;
 pub use options::{Options, parse};
@@ -126,7 +127,7 @@ impl Store {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::in_folder(FilePath::new(url)) };
         let unknown = || StoreError::Url(url.to_owned());
         if scheme == "file" {
-            return Store::in_folder(FilePath::new(rest));
+            return Store::in_folder(FilePath::new(os::path_in_url(rest)));
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let root = Path::parse(folder).map_err(|_| unknown())?;
@@ -199,7 +200,7 @@ impl Store {
         let failed = |source| StoreError::Folder { path: folder.to_owned(), source };
         std::fs::create_dir_all(folder).map_err(failed)?;
         let folder = folder.canonicalize().map_err(failed)?;
-        let url = format!("file://{}", folder.display());
+        let url = os::file_url(&folder);
         let objects = LocalFileSystem::new_with_prefix(&folder)
             .map_err(|source| StoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);

@@ -5,13 +5,13 @@
 
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectStore};
 use strandline_common::buffer::BufferPool;
+use strandline_common::os::FileExt;
 
 /// Returns bytes of an object; fewer if it ends before. Their buffer is from `buffers`.
 ///

@@ -66,6 +66,7 @@ const RESTRICTIONS: &[Restriction] = &[
         // object store may be a folder.
         files: &[
             "src/log/fs",
+            "src/common/os/",
             "src/store/",
             "src/cli/",
             "src/arrow/files/packed.rs",
@@ -84,6 +85,8 @@ const UNSAFE: &[&str] = &[
     "src/protocol/primitives/string.rs",
     "src/security/kerberos/exit.rs",
     "src/security/kerberos/library.rs",
+    "src/security/kerberos/loader.rs",
+    "src/cli/os/windows.rs",
     "src/python/",
 ];
 

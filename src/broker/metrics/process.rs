@@ -11,6 +11,9 @@ const TICKS: f64 = 100.0;
 
 pub(super) fn add(samples: &mut Samples) {
     samples.add(Metric::Build, &[env!("CARGO_PKG_VERSION")], 1);
+    if !cfg!(target_os = "linux") {
+        return;
+    }
     if let Some(seconds) = read("/proc/self/stat").as_deref().and_then(cpu_seconds) {
         samples.add(Metric::Cpu, &[], seconds);
     }

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use strandline_common::os;
 
 use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
 
@@ -66,15 +67,15 @@ pub struct DiskFault {
 impl DiskFault {
     fn is_for(&self, path: &Path) -> bool {
         let Some(names) = &self.names else { return true };
-        let path = path.to_string_lossy();
+        let path = os::with_slashes(path);
         let starts = path.match_indices('/').map(|(at, _)| at + 1);
         std::iter::once(0).chain(starts).any(|start| matches(names.as_bytes(), &path.as_bytes()[start..]))
     }
 
     fn error(&self) -> io::Error {
         match self.breakage {
-            Breakage::Full => rustix::io::Errno::NOSPC.into(),
-            Breakage::Writes | Breakage::Reads | Breakage::All => rustix::io::Errno::IO.into(),
+            Breakage::Full => io::Error::from_raw_os_error(os::DISK_FULL),
+            Breakage::Writes | Breakage::Reads | Breakage::All => io::Error::from_raw_os_error(os::DISK_FAILED[0]),
         }
     }
 }
@@ -374,7 +375,7 @@ mod tests {
         let (faults, disk, file) = disk();
         faults.set(vec![fault(Breakage::Writes, None, None)]);
         let error = file.write_at(4, &mut [IoSlice::new(b"ab"), IoSlice::new(b"cdef")]).unwrap_err();
-        assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+        assert_eq!(error.raw_os_error(), Some(os::DISK_FAILED[0]));
         let mut bytes = [0; 16];
         assert_eq!(file.read_at(0, &mut bytes).unwrap(), 7);
         assert_eq!(&bytes[..7], b"goodabc");
@@ -407,7 +408,7 @@ mod tests {
         faults.set(vec![fault(Breakage::Reads, None, None)]);
         assert!(disk.open(Path::new(PATH), OpenMode::Read).is_err());
         assert!(file.read_at(0, &mut [0; 4]).is_err());
-        assert_eq!(map.slice(0, 4).unwrap_err().raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+        assert_eq!(map.slice(0, 4).unwrap_err().raw_os_error(), Some(os::DISK_FAILED[0]));
         assert_eq!(&taken[..], b"good");
         file.write_at(4, &mut [IoSlice::new(b"ab")]).unwrap();
         file.sync().unwrap();

@@ -2,6 +2,8 @@
 //!
 //! A segment is mapped once, at its maximum size. Pages past the end of the file are addresses without bytes. So no
 //! slice of the whole map is ever created: each reader gets a slice of exactly the range that was published to it.
+//! Windows has no such maps.
+#![cfg(unix)]
 
 use std::any::Any;
 use std::io;

@@ -1,24 +1,24 @@
-//! The machine's file system.
+//! The machine's file system. What differs between systems is in `unix` and `windows`.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::FlockOperation;
-use rustix::io::Errno;
-use rustix::process::{Flock, FlockType};
 use strandline_common::blocking::in_place;
+use strandline_common::os::{FileExt, sync_dir};
+#[cfg(unix)]
+use unix as system;
+#[cfg(windows)]
+use windows as system;
 
-use super::map::FileMap;
 use super::writeback::Writeback;
 use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text};
-
-/// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
-const MOST_PARTS: usize = 1024;
 
 /// The machine's file system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -32,7 +32,7 @@ impl RealFs {
 
     /// Returns whether two existing paths are on the same volume, so that files can be linked from one to the other.
     pub fn is_same_volume(one: &Path, other: &Path) -> bool {
-        let volume = |path: &Path| fs::metadata(path).map(|data| data.dev()).ok();
+        let volume = |path: &Path| system::stat(path).map(|stat| stat.id.0).ok();
         volume(one).is_some_and(|one| volume(other) == Some(one))
     }
 }
@@ -65,14 +65,9 @@ impl FileSystem for RealFs {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
-        match fs::metadata(path) {
+        match system::stat(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-            Ok(data) => {
-                let modified = data.mtime().saturating_mul(1000).saturating_add(data.mtime_nsec() / 1_000_000);
-                let is_linked = data.is_file() && data.nlink() > 1;
-                Ok(Some(Stat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) }))
-            }
+            stat => stat.map(Some),
         }
     }
 
@@ -81,20 +76,7 @@ impl FileSystem for RealFs {
     }
 
     fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
-        let own = fs::metadata(path)?;
-        let mode = match like.map(fs::metadata).transpose()? {
-            None => own.mode() & !0o077,
-            Some(like) => {
-                let has_group = like.gid() == own.gid() || chown(path, None, Some(like.gid())).is_ok();
-                // Only root may give a file away.
-                let _ = chown(path, Some(like.uid()), None);
-                if has_group { like.mode() } else { like.mode() & !0o070 }
-            }
-        };
-        match mode == own.mode() {
-            true => Ok(()),
-            false => fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777)),
-        }
+        system::set_access(path, like)
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -105,31 +87,8 @@ impl FileSystem for RealFs {
         fs::rename(from, to)
     }
 
-    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        /// The last volume without shared blocks. Trying costs as much as a link.
-        static WITHOUT: AtomicU64 = AtomicU64::new(u64::MAX);
-        let source = fs::File::open(file)?;
-        let volume = source.metadata()?.dev();
-        if WITHOUT.load(Ordering::Relaxed) == volume {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
-        let target = fs::OpenOptions::new().write(true).create_new(true).open(name)?;
-        rustix::fs::ioctl_ficlone(&target, &source).map_err(|error| {
-            if matches!(error, Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) {
-                WITHOUT.store(volume, Ordering::Relaxed);
-            }
-            // The caller shares or copies the file in another way, which needs the name.
-            match fs::remove_file(name) {
-                Ok(()) => error.into(),
-                Err(removing) => removing,
-            }
-        })
-    }
-
-    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-    fn reflink(&self, _file: &Path, _name: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        system::reflink(file, name)
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
@@ -140,7 +99,7 @@ impl FileSystem for RealFs {
     fn reserve(&self, path: &Path, len: u64) {
         let path = path.to_owned();
         // Without a thread, the file gets its space while it grows.
-        let _ = std::thread::Builder::new().name("reserve".to_owned()).spawn(move || reserve(&path, len));
+        let _ = std::thread::Builder::new().name("reserve".to_owned()).spawn(move || system::reserve(&path, len));
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -152,18 +111,16 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        in_place(|| fs::File::open(dir)?.sync_all())
+        in_place(|| sync_dir(dir))
     }
 
     fn volume(&self, dir: &Path) -> io::Result<Volume> {
-        let volume = rustix::fs::statvfs(dir)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-        Ok(Volume { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
+        system::volume(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        system::lock(&file)?;
         let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
         Ok(Box::new(RealLock { file, dir }))
     }
@@ -173,40 +130,7 @@ impl FileSystem for RealFs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        // A JVM takes a lock that belongs to a process, and the kernel names that process. The query takes no lock.
-        if let Some(lock) = rustix::process::fcntl_getlk(&file, &Flock::from(FlockType::WriteLock))? {
-            return Ok(Some(lock.pid.map_or_else(|| "(unknown)".to_owned(), |pid| pid.to_string())));
-        }
-        // Our own lock can only be tested by trying to take it. A shared lock is used, and closing the file releases
-        // it.
-        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) {
-            Ok(()) => Ok(None),
-            Err(Errno::WOULDBLOCK) => Ok(Some(holder_text(self, path))),
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
-/// Other files need space too, so a reserved one takes at most this part of what is free.
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
-const MOST_OF_FREE_SPACE: u64 = 8;
-
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
-fn reserve(path: &Path, len: u64) {
-    let beside = super::with_suffix(path, ".tmp");
-    let make = || {
-        let free = RealFs.volume(path.parent().unwrap_or(Path::new(".")))?.usable;
-        if len > free / MOST_OF_FREE_SPACE {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let file = fs::File::create(&beside)?;
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
-        fs::rename(&beside, path)
-    };
-    let made: io::Result<()> = make();
-    if made.is_err() {
-        // The log may have moved or be deleted meanwhile. What stays is removed when it is opened.
-        let _ = fs::remove_file(&beside);
+        system::lock_holder(&file, || holder_text(self, path))
     }
 }
 
@@ -216,6 +140,13 @@ struct RealLock {
     /// What is synced if the system has no `syncfs`.
     #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
     dir: PathBuf,
+}
+
+#[cfg(windows)]
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        system::unlock(&self.file);
+    }
 }
 
 impl FileLock for RealLock {
@@ -244,7 +175,7 @@ fn sync_all(dir: &Path) -> io::Result<()> {
         let path = entry.path();
         let synced = match entry.file_type()? {
             kind if kind.is_dir() => sync_all(&path),
-            kind if kind.is_file() => fs::File::open(&path).and_then(|file| file.sync_all()),
+            kind if kind.is_file() => system::sync_file(&path),
             _ => Ok(()),
         };
         match synced {
@@ -253,7 +184,7 @@ fn sync_all(dir: &Path) -> io::Result<()> {
             synced => synced?,
         }
     }
-    fs::File::open(dir)?.sync_all()
+    sync_dir(dir)
 }
 
 #[derive(Debug)]
@@ -263,21 +194,9 @@ struct RealFile {
 }
 
 impl File for RealFile {
-    fn write_at(&self, mut position: u64, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        while !parts.is_empty() {
-            let most = parts.len().min(MOST_PARTS);
-            match rustix::io::pwritev(&*self.file, &parts[..most], position) {
-                Ok(0) if parts.iter().all(|part| part.is_empty()) => break,
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    position += written as u64;
-                    IoSlice::advance_slices(&mut parts, written);
-                }
-                Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        self.writeback.appended(&self.file, position);
+    fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let end = system::write_at(&self.file, position, parts)?;
+        self.writeback.appended(&self.file, end);
         Ok(())
     }
 
@@ -307,7 +226,7 @@ impl File for RealFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Map>> {
-        Ok(Arc::new(FileMap::new(&self.file, len)?))
+        system::map(&self.file, len)
     }
 }
 
@@ -317,6 +236,7 @@ mod tests {
     use crate::fs::{Durability, read_file, replace_file};
 
     #[test]
+    #[cfg(unix)]
     fn a_map_sees_later_writes() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFs.open(&dir.path().join("a"), OpenMode::Create).unwrap();
@@ -373,6 +293,7 @@ mod tests {
         let log = dir.path().join("flights-0");
         fs::create_dir(&log).unwrap();
         fs::write(log.join("0.log"), "records").unwrap();
+        #[cfg(unix)]
         std::os::unix::fs::symlink("nowhere", dir.path().join("link")).unwrap();
         sync_all(dir.path()).unwrap();
         assert_eq!(sync_all(&dir.path().join("none")).unwrap_err().kind(), io::ErrorKind::NotFound);

@@ -3,6 +3,7 @@
 //! A page that was read through a map stays mapped. Tools that show resident memory count it, although it is in the
 //! system's page cache. So this module keeps a queue of the ranges that readers are done with, and unmaps the oldest
 //! once there are many. The pages stay in the page cache, and the next reader maps them again.
+#![cfg(unix)]
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strandline_common::os;
 
 use super::{Entry, File, FileLock, FileSystem, Kept, Map, OpenMode, SharedFs, Stat, Volume};
 
@@ -47,7 +48,7 @@ fn report(on_failure: &OnFailure, path: &Path, error: &io::Error) {
             | io::ErrorKind::QuotaExceeded
             | io::ErrorKind::WriteZero
     );
-    if broken || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {
+    if broken || error.raw_os_error().is_some_and(|number| os::DISK_FAILED.contains(&number)) {
         on_failure(path, error);
     }
 }

@@ -25,7 +25,10 @@ type Step = (Arc<fs::File>, Range<u64>);
 impl Writeback {
     /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
     pub(super) fn appended(&self, file: &Arc<fs::File>, end: u64) {
-        if let Some(step) = self.next(end) {
+        // Elsewhere a step would only keep the file open.
+        if cfg!(target_os = "linux")
+            && let Some(step) = self.next(end)
+        {
             let start = step.start;
             if queue().is_none_or(|queue| queue.try_send((file.clone(), step)).is_err()) {
                 self.0.store(start, Ordering::Relaxed);

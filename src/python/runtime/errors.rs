@@ -127,13 +127,22 @@ pub(crate) fn forked(what: &str) -> PyErr {
     named("ForkedError", format!("this {what} was created before os.fork(): create a new one in the child process"))
 }
 
+/// Creates the subclass of `OSError` for an error number of the system.
+fn os_error(number: Option<i32>, sentence: String) -> PyErr {
+    match number {
+        // The numbers of Windows are not those of `errno`: Python translates its fourth argument.
+        Some(number) if cfg!(windows) => PyOSError::new_err((0, sentence, None::<String>, number)),
+        _ => PyOSError::new_err((number, sentence)),
+    }
+}
+
 /// Converts an error of one of the brokers to an exception.
 pub(crate) fn local(error: LocalError) -> PyErr {
     let sentence = error.to_string();
     match error {
         LocalError::Start { source, .. } => started(sentence, &source),
         LocalError::Stop { .. } => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
-        LocalError::DataDir { source, .. } => PyOSError::new_err((source.raw_os_error(), sentence)),
+        LocalError::DataDir { source, .. } => os_error(source.raw_os_error(), sentence),
         LocalError::Unknown { .. } | LocalError::CannotRefuse { .. } | LocalError::CannotRefuseTopic { .. } => {
             invalid(sentence)
         }
@@ -151,9 +160,7 @@ pub(crate) fn local(error: LocalError) -> PyErr {
 pub(crate) fn copy(error: &CopyError) -> PyErr {
     let sentence = error.to_string();
     match error {
-        CopyError::File { source, .. } if source.raw_os_error().is_some() => {
-            PyOSError::new_err((source.raw_os_error(), sentence))
-        }
+        CopyError::File { source, .. } if source.raw_os_error().is_some() => os_error(source.raw_os_error(), sentence),
         CopyError::UnknownTopic(_) => coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence),
         CopyError::Leaderless { .. } => PyTimeoutError::new_err(sentence),
         _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
@@ -181,7 +188,7 @@ pub(crate) fn scan(error: ScanError) -> PyErr {
 pub(crate) fn storage(error: StorageError) -> PyErr {
     let sentence = error.to_string();
     match error {
-        StorageError::Io { source, .. } => PyOSError::new_err((source.raw_os_error(), sentence)),
+        StorageError::Io { source, .. } => os_error(source.raw_os_error(), sentence),
         StorageError::NoDataDir { .. } => PyValueError::new_err(sentence),
         _ => coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence),
     }
@@ -191,7 +198,7 @@ pub(crate) fn storage(error: StorageError) -> PyErr {
 pub(crate) fn started(mut sentence: String, error: &StartError) -> PyErr {
     sentence.extend(of_earlier_cluster(error));
     match error.errno() {
-        Some(errno) => PyOSError::new_err((errno, sentence)),
+        Some(errno) => os_error(Some(errno), sentence),
         None => coded(error.code(), sentence),
     }
 }

@@ -105,9 +105,12 @@ impl Registry {
 
 /// Registers the hooks for fork and exit; called once, by the module.
 pub(crate) fn install(py: Python<'_>, module: &Bound<'_, PyModule>) -> PyResult<()> {
-    let hooks = pyo3::types::PyDict::new(py);
-    hooks.set_item("after_in_child", module.getattr("_after_fork")?)?;
-    py.import("os")?.call_method("register_at_fork", (), Some(&hooks))?;
+    // Windows has no fork.
+    if cfg!(unix) {
+        let hooks = pyo3::types::PyDict::new(py);
+        hooks.set_item("after_in_child", module.getattr("_after_fork")?)?;
+        py.import("os")?.call_method("register_at_fork", (), Some(&hooks))?;
+    }
     py.import("atexit")?.call_method1("register", (module.getattr("_at_exit")?,))?;
     Ok(())
 }

@@ -4,13 +4,17 @@
 //! assertion, and the process aborts.
 #![allow(unsafe_code)]
 
-use std::ffi::{c_int, c_void};
-use std::ptr::null_mut;
-use std::time::Duration;
+#[cfg(unix)]
+use std::{
+    ffi::{c_int, c_void},
+    ptr::null_mut,
+    time::Duration,
+};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 
 /// How long an exit waits for logins.
+#[cfg(unix)]
 const PATIENCE: Duration = Duration::from_millis(200);
 
 static LOGINS: RwLock<()> = RwLock::new(());
@@ -21,6 +25,7 @@ pub(super) fn login() -> RwLockReadGuard<'static, ()> {
 }
 
 /// Lets [`before_destructors`] run at the exit, if the C library has `on_exit`, as glibc does.
+#[cfg(unix)]
 pub(super) fn guard() {
     type OnExit = extern "C" fn(extern "C" fn(c_int, *mut c_void), *mut c_void) -> c_int;
     // SAFETY: the name ends with a zero. The function with this name has this signature, and null becomes `None`.
@@ -33,6 +38,7 @@ pub(super) fn guard() {
 }
 
 /// Blocks all later logins. If one waits for its KDC, which can take 20 s, the process ends without destructors.
+#[cfg(unix)]
 extern "C" fn before_destructors(status: c_int, _: *mut c_void) {
     match LOGINS.try_write_for(PATIENCE) {
         Some(lock) => std::mem::forget(lock),

@@ -7,6 +7,7 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
 
+use super::loader::{load, symbol};
 use super::problem::Problem;
 
 /// The file of MIT Kerberos.
@@ -125,23 +126,8 @@ functions! {
     krb5_cc_destroy(Handle, Handle) -> i32;
 }
 
-fn symbol(file: Handle, name: &str) -> Result<Handle, String> {
-    let text = CString::new(name).map_err(|error| error.to_string())?;
-    // SAFETY: `file` is an open library, and `text` ends with a zero.
-    let address = unsafe { libc::dlsym(file, text.as_ptr()) };
-    if address.is_null() { Err(format!("it lacks the function {name}")) } else { Ok(address) }
-}
-
 fn open(name: &str) -> Result<Library, String> {
-    let text = CString::new(name).map_err(|error| error.to_string())?;
-    // SAFETY: `text` ends with a zero.
-    let file = unsafe { libc::dlopen(text.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
-    if !file.is_null() {
-        return Library::of(file);
-    }
-    // SAFETY: the result is null, or a text that is valid until this thread's next call.
-    let cause = unsafe { libc::dlerror().as_ref().map(|first| CStr::from_ptr(first).to_string_lossy().into_owned()) };
-    Err(cause.unwrap_or_default())
+    Library::of(load(name)?)
 }
 
 static LOADED: OnceLock<Library> = OnceLock::new();
@@ -159,6 +145,10 @@ impl Library {
         if let Some(library) = LOADED.get() {
             return Ok(library);
         }
+        if cfg!(windows) {
+            let sentence = "Kerberos (GSSAPI) does not work on Windows: use SCRAM or OAUTHBEARER, or run in WSL";
+            return Err(Problem::other(sentence.to_owned()));
+        }
         let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()).unwrap_or_else(|| FILE.to_owned());
         let library = open(&name).map_err(|cause| {
             Problem::other(format!(
@@ -167,6 +157,7 @@ impl Library {
             ))
         })?;
         Ok(LOADED.get_or_init(|| {
+            #[cfg(unix)]
             super::exit::guard();
             library
         }))

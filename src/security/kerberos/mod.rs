@@ -13,6 +13,7 @@
 //! | file | content |
 //! |---|---|
 //! | `library` | the library's functions and handles |
+//! | `loader` | loads the library |
 //! | `exit` | keeps logins out of the library while the process exits |
 //! | `problem` | its errors |
 //! | `client` | tickets from a keytab or a ticket cache, and the client's messages |
@@ -22,6 +23,7 @@
 mod client;
 mod exit;
 mod library;
+mod loader;
 mod problem;
 mod rules;
 mod server;

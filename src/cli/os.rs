@@ -1,0 +1,11 @@
+//! What differs between Unix and Windows for the commands: signals, the terminal, the browser and private files.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+pub(super) use unix::*;
+#[cfg(windows)]
+pub(super) use windows::*;

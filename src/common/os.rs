@@ -1,0 +1,11 @@
+//! What differs between Unix and Windows for several crates: files, their URLs, error numbers and the machine's name.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+pub use unix::*;
+#[cfg(windows)]
+pub use windows::*;

@@ -1,0 +1,144 @@
+//! The file operations of Linux and macOS.
+
+use std::fs;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+use std::sync::Arc;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::fs::FlockOperation;
+use rustix::io::Errno;
+use rustix::process::{Flock, FlockType};
+
+use crate::fs::map::FileMap;
+use crate::fs::{Map, Stat, Volume};
+
+/// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
+const MOST_PARTS: usize = 1024;
+
+pub(super) fn stat(path: &Path) -> io::Result<Stat> {
+    let data = fs::metadata(path)?;
+    let modified = data.mtime().saturating_mul(1000).saturating_add(data.mtime_nsec() / 1_000_000);
+    let is_linked = data.is_file() && data.nlink() > 1;
+    Ok(Stat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) })
+}
+
+pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
+    let own = fs::metadata(path)?;
+    let mode = match like.map(fs::metadata).transpose()? {
+        None => own.mode() & !0o077,
+        Some(like) => {
+            let has_group = like.gid() == own.gid() || chown(path, None, Some(like.gid())).is_ok();
+            // Only root may give a file away.
+            let _ = chown(path, Some(like.uid()), None);
+            if has_group { like.mode() } else { like.mode() & !0o070 }
+        }
+    };
+    match mode == own.mode() {
+        true => Ok(()),
+        false => fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777)),
+    }
+}
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(super) fn reflink(file: &Path, name: &Path) -> io::Result<()> {
+    /// The last volume without shared blocks. Trying costs as much as a link.
+    static WITHOUT: AtomicU64 = AtomicU64::new(u64::MAX);
+    let source = fs::File::open(file)?;
+    let volume = source.metadata()?.dev();
+    if WITHOUT.load(Ordering::Relaxed) == volume {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    let target = fs::OpenOptions::new().write(true).create_new(true).open(name)?;
+    rustix::fs::ioctl_ficlone(&target, &source).map_err(|error| {
+        if matches!(error, Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) {
+            WITHOUT.store(volume, Ordering::Relaxed);
+        }
+        // The caller shares or copies the file in another way, which needs the name.
+        match fs::remove_file(name) {
+            Ok(()) => error.into(),
+            Err(removing) => removing,
+        }
+    })
+}
+
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+pub(super) fn reflink(_file: &Path, _name: &Path) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
+    let volume = rustix::fs::statvfs(dir)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
+    Ok(Volume { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
+}
+
+pub(super) fn lock(file: &fs::File) -> io::Result<()> {
+    Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
+}
+
+/// Returns the holder of a file's lock. `written` returns the name in the file.
+pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
+    // A JVM takes a lock that belongs to a process, and the kernel names that process. The query takes no lock.
+    if let Some(lock) = rustix::process::fcntl_getlk(file, &Flock::from(FlockType::WriteLock))? {
+        return Ok(Some(lock.pid.map_or_else(|| "(unknown)".to_owned(), |pid| pid.to_string())));
+    }
+    // Our own lock can only be tested by trying to take it. A shared lock is used, and closing the file releases
+    // it.
+    match rustix::fs::flock(file, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(None),
+        Err(Errno::WOULDBLOCK) => Ok(Some(written())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Other files need space too, so a reserved one takes at most this part of what is free.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+const MOST_OF_FREE_SPACE: u64 = 8;
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(super) fn reserve(path: &Path, len: u64) {
+    let beside = crate::fs::with_suffix(path, ".tmp");
+    let make = || {
+        let free = volume(path.parent().unwrap_or(Path::new(".")))?.usable;
+        if len > free / MOST_OF_FREE_SPACE {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let file = fs::File::create(&beside)?;
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
+        fs::rename(&beside, path)
+    };
+    let made: io::Result<()> = make();
+    if made.is_err() {
+        // The log may have moved or be deleted meanwhile. What stays is removed when it is opened.
+        let _ = fs::remove_file(&beside);
+    }
+}
+
+pub(super) fn sync_file(path: &Path) -> io::Result<()> {
+    fs::File::open(path)?.sync_all()
+}
+
+/// Writes all parts, and returns the position after them.
+pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
+    while !parts.is_empty() {
+        let most = parts.len().min(MOST_PARTS);
+        match rustix::io::pwritev(file, &parts[..most], position) {
+            Ok(0) if parts.iter().all(|part| part.is_empty()) => break,
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                position += written as u64;
+                IoSlice::advance_slices(&mut parts, written);
+            }
+            Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(position)
+}
+
+pub(super) fn map(file: &fs::File, len: u64) -> io::Result<Arc<dyn Map>> {
+    Ok(Arc::new(FileMap::new(file, len)?))
+}

@@ -1,0 +1,144 @@
+//! The file operations of Windows, as the system has them: it has no maps that grow, and refuses some changes to open files.
+#![allow(unsafe_code)]
+
+use std::fs;
+use std::io::{self, IoSlice};
+use std::os::windows::ffi::OsStrExt;
+use std::os::windows::fs::{MetadataExt, OpenOptionsExt};
+use std::os::windows::io::AsRawHandle;
+use std::path::Path;
+use std::ptr::null_mut;
+use std::sync::Arc;
+
+use strandline_common::os::FileExt;
+use windows_sys::Win32::Foundation::ERROR_LOCK_VIOLATION;
+use windows_sys::Win32::Storage::FileSystem::{
+    BY_HANDLE_FILE_INFORMATION, FILE_FLAG_BACKUP_SEMANTICS, FILE_ID_INFO, FILE_READ_ATTRIBUTES, FileIdInfo,
+    GetDiskFreeSpaceExW, GetFileInformationByHandle, GetFileInformationByHandleEx, LOCKFILE_EXCLUSIVE_LOCK,
+    LOCKFILE_FAIL_IMMEDIATELY, LockFileEx, UnlockFile,
+};
+use windows_sys::Win32::System::IO::OVERLAPPED;
+
+use crate::fs::{Map, Stat, Volume};
+
+/// The milliseconds from 1601, when the times of files begin, to 1970.
+const BEFORE_1970: i64 = 11_644_473_600_000;
+/// The upper half of the position of the one byte that is locked. Locked bytes cannot be read, so it is far after the
+/// holder's name. A JVM locks the whole file, which includes it.
+const LOCKED: u32 = 1 << 30;
+/// Parts are joined up to this size, because there is no vectored write.
+const JOINED: usize = 256 << 10;
+
+/// Converts the result of a call to the system.
+fn checked(result: i32) -> io::Result<()> {
+    if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+pub(super) fn stat(path: &Path) -> io::Result<Stat> {
+    let file =
+        fs::OpenOptions::new().access_mode(FILE_READ_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)?;
+    let (data, mut more) = (file.metadata()?, BY_HANDLE_FILE_INFORMATION::default());
+    // SAFETY: the file is open, and `more` may be written.
+    checked(unsafe { GetFileInformationByHandle(file.as_raw_handle(), &mut more) })?;
+    let number = long_number(&file).unwrap_or(u64::from(more.nFileIndexHigh) << 32 | u64::from(more.nFileIndexLow));
+    Ok(Stat {
+        len: data.len(),
+        modified: (data.last_write_time() / 10_000) as i64 - BEFORE_1970,
+        is_linked: data.is_file() && more.nNumberOfLinks > 1,
+        id: (more.dwVolumeSerialNumber.into(), number),
+    })
+}
+
+/// Returns the number of a file from its id of 128 bits, if it has one. On ReFS, the shorter id is not unique.
+fn long_number(file: &fs::File) -> Option<u64> {
+    let (mut id, size) = (FILE_ID_INFO::default(), size_of::<FILE_ID_INFO>() as u32);
+    // SAFETY: the file is open, and `id` is the struct for this class, with this size.
+    checked(unsafe { GetFileInformationByHandleEx(file.as_raw_handle(), FileIdInfo, (&raw mut id).cast(), size) })
+        .ok()?;
+    // Its halves count the folders, and the files in one.
+    let id = u128::from_le_bytes(id.FileId.Identifier);
+    Some(id as u64 ^ ((id >> 64) as u64).rotate_left(32))
+}
+
+/// Does nothing: a new file has the permissions that its folder passes on.
+pub(super) fn set_access(_path: &Path, _like: Option<&Path>) -> io::Result<()> {
+    Ok(())
+}
+
+pub(super) fn reflink(_file: &Path, _name: &Path) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
+    // The name of a shared folder must end with a backslash.
+    let name: Vec<u16> = fs::canonicalize(dir)?.join("").as_os_str().encode_wide().chain([0]).collect();
+    let mut volume = Volume { total: 0, usable: 0 };
+    // SAFETY: the name ends with a zero, the two numbers may be written, and the third is optional.
+    checked(unsafe { GetDiskFreeSpaceExW(name.as_ptr(), &mut volume.usable, &mut volume.total, null_mut()) })?;
+    Ok(volume)
+}
+
+pub(super) fn lock(file: &fs::File) -> io::Result<()> {
+    try_lock(file, LOCKFILE_EXCLUSIVE_LOCK)
+}
+
+fn try_lock(file: &fs::File, flags: u32) -> io::Result<()> {
+    let mut position = OVERLAPPED::default();
+    position.Anonymous.Anonymous.OffsetHigh = LOCKED;
+    // SAFETY: the file is open and synchronous, so `position` is used only during the call.
+    let result = unsafe { LockFileEx(file.as_raw_handle(), flags | LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, &mut position) };
+    checked(result).map_err(|error| match error.raw_os_error() == Some(ERROR_LOCK_VIOLATION as i32) {
+        true => io::ErrorKind::WouldBlock.into(),
+        false => error,
+    })
+}
+
+/// Releases a lock at once. Closing the file does that too, but possibly later.
+pub(super) fn unlock(file: &fs::File) {
+    // SAFETY: the file is open, and the call uses no memory of this process.
+    unsafe { UnlockFile(file.as_raw_handle(), 0, LOCKED, 1, 0) };
+}
+
+/// Returns the holder of a file's lock. `written` returns the name in the file.
+pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
+    match try_lock(file, 0) {
+        Ok(()) => {
+            unlock(file);
+            Ok(None)
+        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Some(written())),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn sync_file(path: &Path) -> io::Result<()> {
+    // Only a handle that may write can be synced.
+    match fs::OpenOptions::new().write(true).open(path) {
+        // The file is being deleted, or is none that this process has written.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        file => file?.sync_all(),
+    }
+}
+
+/// Writes all parts, and returns the position after them.
+pub(super) fn write_at(file: &fs::File, mut position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
+    let mut write = |bytes: &[u8]| file.write_all_at(bytes, position).map(|()| position += bytes.len() as u64);
+    let mut joined = Vec::new();
+    for part in &*parts {
+        if joined.len() + part.len() > JOINED {
+            write(&joined)?;
+            joined.clear();
+        }
+        if part.len() > JOINED || parts.len() == 1 {
+            write(part)?;
+        } else {
+            joined.extend_from_slice(part);
+        }
+    }
+    write(&joined)?;
+    Ok(position)
+}
+
+pub(super) fn map(_file: &fs::File, _len: u64) -> io::Result<Arc<dyn Map>> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "files are read, not mapped, on Windows: use RealFs::shared()"))
+}
