@@ -11,9 +11,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
+
+from strandline._system import until_pipe_closes
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -146,7 +148,7 @@ def _load(arguments: Sequence[str]) -> int:
     with file, subprocess.Popen([sys.executable, "-m", "strandline", *others], stdin=subprocess.PIPE) as load:
         assert load.stdin is not None
         # If the process ends early, it has printed the reason.
-        with suppress(BrokenPipeError), load.stdin, pa.ipc.new_stream(load.stdin, file.schema_arrow) as writer:
+        with until_pipe_closes(), load.stdin, pa.ipc.new_stream(load.stdin, file.schema_arrow) as writer:
             for batch in file.iter_batches():
                 writer.write_batch(batch)
         return load.wait()

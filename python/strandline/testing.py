@@ -15,7 +15,6 @@ test_prices-UA [b'119.00']
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import itertools
 import operator
@@ -28,6 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._strandline import Cluster, Message, Topic
+from strandline._system import locked
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
 
 if TYPE_CHECKING:
@@ -191,8 +191,7 @@ class Clusters:
         text = f"{spec.seed.__module__}.{spec.seed.__qualname__} {replace(spec, seed=None)}"
         snapshot = self._shared / hashlib.sha256(text.encode()).hexdigest()[:16]
         self._shared.mkdir(parents=True, exist_ok=True)
-        with snapshot.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with locked(snapshot.with_suffix(".lock")):
             if not snapshot.exists():
                 with spec.start() as cluster:
                     spec.seed(cluster)

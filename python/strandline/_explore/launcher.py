@@ -94,6 +94,8 @@ class Launcher:
 
     def __init__(self, program: Program, folder: Path, traced: Sequence[str | os.PathLike[str]] = ()) -> None:
         """Start the server, which keeps its files in `folder`."""
+        if sys.platform == "win32":
+            raise ExplorationError("explore and replay do not work on Windows, which has no fork: run them in WSL")
         if INSIDE in os.environ:
             raise ExplorationError(
                 'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'

@@ -34,8 +34,8 @@ from strandline._explore.tracer import Tracer, emit, give_up
 
 # Set in the server and its children.
 INSIDE = "STRANDLINE_EXPLORED"
-# An instance prints the stacks of its threads when it gets this signal.
-STACK = signal.SIGUSR2
+# An instance prints the stacks of its threads when it gets this signal. Windows lacks it, and starts no instance.
+STACK = 0 if sys.platform == "win32" else signal.SIGUSR2
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
