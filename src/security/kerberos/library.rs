@@ -3,7 +3,7 @@
 //! Each handle of the library has an owner here that releases it. The library stays loaded until the process ends.
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
 
