@@ -9,7 +9,9 @@ SHELL := bash
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
 
-PYTHON ?= python3
+# On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
+EXE := $(if $(filter Windows_NT,$(OS)),.exe)
+PYTHON ?= $(if $(EXE),python,python3)
 # All cargo commands share one target folder, so that nothing is compiled twice.
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # In CI, cargo must not change the lock file.
@@ -18,7 +20,7 @@ LOCKED := $(if $(CI),--locked)
 unexport VIRTUAL_ENV CONDA_PREFIX
 
 VENV := .venv
-BIN := $(VENV)/bin
+BIN := $(VENV)/$(if $(EXE),Scripts,bin)
 BUILDER := $(VENV)/.builder
 TOOLS := $(VENV)/.tools
 INSTALLED := $(VENV)/.installed
@@ -30,6 +32,8 @@ BIG_DATA := $(VENV)/.big-data
 CROSS := $(VENV)/.cross
 ARM := aarch64-unknown-linux-gnu
 APPLE := aarch64-apple-darwin
+MSVC := x86_64-pc-windows-msvc
+MINGW := x86_64-pc-windows-gnu
 
 # All crates, with the features that let the tests and their wheel share what is compiled.
 ALL := --workspace --features test-util
@@ -45,7 +49,7 @@ PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} $(BIN)/py
 WATCHDOG := -o faulthandler_timeout=330 -o faulthandler_exit_on_timeout=true
 SIDE_BY_SIDE = $(PYTEST) -m 'not alone and not long' $(WATCHDOG) --numprocesses $(JOBS) --dist loadfile
 
-.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels wheel sdist binary notices licenses advisories workflows macos peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-portable test-python soak verify doc fix bench bench-micro wheels wheel-windows wheel sdist binary notices licenses advisories workflows macos windows wine peers engines kcat franz-go kerberos chromium fuzz corpus notebooks pictures clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -95,7 +99,7 @@ soak: $(TOOLS) $(DEMO) $(BIG_DATA) peers engines $(RELEASED)/.complete ## run wh
 	$(BIN)/python -m pytest -s tests/soak/test_upgrade.py || status=1; \
 	$(PYTEST) -m '(soak or long) and not alone' --timeout 3000 --numprocesses $(JOBS) --dist loadfile || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
-	$(MAKE) --no-print-directory --keep-going demo doc macos test-portable licenses workflows || status=1; \
+	$(MAKE) --no-print-directory --keep-going demo doc macos windows test-portable licenses workflows || status=1; \
 	wait $$churn || status=1; \
 	$(PYTEST) -m 'long and alone' --timeout 3000 || status=1; \
 	exit $$status
@@ -141,11 +145,24 @@ MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpret
 PROFILE ?= release
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
-wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, in dist/
+wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, and for Windows, in dist/
 	$(WITH_RUST_FOR) x86_64-unknown-linux-gnu maturin build $(LOCKED) $(MANYLINUX) --target x86_64-unknown-linux-gnu
 	tests/wheels/try_pythons.sh dist/strandline-*_x86_64.whl
 	$(WITH_RUST_FOR) $(ARM) maturin build $(LOCKED) $(MANYLINUX) --target $(ARM)
 	tests/wheels/try_arm.sh dist/strandline-*_aarch64.whl
+	$(MAKE) --no-print-directory wheel-windows
+
+wheel-windows: $(BUILDER) wine notices ## build the wheel for Windows with MinGW in dist/, and try it under Wine
+	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) --profile $(PROFILE) --target $(MINGW) --out dist
+	PYTHON=$(BIN)/python tests/wheels/try_windows.sh "$$(ls -t dist/strandline-*-win_amd64.whl | head -n 1)"
+
+WINE := wine wine64 gcc-mingw-w64-x86-64-win32
+
+wine:
+	@if command -v wine >/dev/null && command -v x86_64-w64-mingw32-gcc >/dev/null; then :; \
+	elif command -v apt-get >/dev/null && [ "$$(id -u)" = 0 ]; then \
+	  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(WINE) >/dev/null; \
+	else echo "the wheel for Windows needs Wine and MinGW (Debian: apt-get install $(WINE))" >&2; exit 1; fi
 
 # The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
 HOST := $(shell rustc -vV | sed -n 's/^host: //p')
@@ -153,7 +170,7 @@ PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux
 TRY := $(PYTHON) tests/wheels/try_installed.py
 
 wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
-	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python --out dist
+	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
 	$(TRY) "$$(ls -t dist/*.whl | head -n 1)"
 
 sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
@@ -162,9 +179,9 @@ sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip
 
 binary: notices ## pack the plain binary for this system in dist/
 	cargo build --locked --profile $(PROFILE) --bin strandline
-	$(CARGO_TARGET_DIR)/$(PROFILE)/strandline --version
+	$(CARGO_TARGET_DIR)/$(PROFILE)/strandline$(EXE) --version
 	mkdir -p dist
-	tar -czf dist/strandline-$(HOST).tar.gz LICENSE* -C $(CARGO_TARGET_DIR)/$(PROFILE) strandline
+	tar -czf dist/strandline-$(HOST).tar.gz LICENSE* -C $(CARGO_TARGET_DIR)/$(PROFILE) strandline$(EXE)
 
 notices: LICENSE-THIRD-PARTY ## collect the licence notices of the crates, which wheels then carry
 
@@ -188,6 +205,9 @@ $(CHECKERS):
 
 macos: $(CROSS) ## check that all code compiles for macOS
 	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
+
+windows: ## check that all code compiles for Windows
+	$(WITH_RUST_FOR) $(MSVC) cargo check $(LOCKED) --workspace --target $(MSVC) --config tests/wheels/no_c.toml
 
 peers: kcat franz-go kerberos ## install the programs that the broker is compared with
 	@if ! command -v java >/dev/null || ! command -v mvn >/dev/null; then \

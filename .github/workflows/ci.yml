@@ -25,3 +25,11 @@ jobs:
           key: dependencies-${{ hashFiles('Cargo.lock') }}
           restore-keys: dependencies-
       - run: .ci/run
+
+  windows:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: make windows

@@ -47,6 +47,29 @@ jobs:
           name: binary-${{ matrix.os }}
           path: dist/*.tar.gz
 
+  windows:
+    runs-on: windows-2025
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - run: git config --global core.autocrlf false
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: choco install make --yes --no-progress
+      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: make wheel binary
+      - uses: actions/upload-artifact@v4
+        with:
+          name: python-windows
+          path: dist/*.whl
+      - uses: actions/upload-artifact@v4
+        with:
+          name: binary-windows
+          path: dist/*.tar.gz
+
   musl:
     strategy:
       matrix:
@@ -64,7 +87,7 @@ jobs:
           path: dist/*.whl
 
   publish:
-    needs: [sdist, native, musl]
+    needs: [sdist, native, windows, musl]
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:

@@ -11,16 +11,19 @@ HERE = Path(__file__).resolve().parent
 
 
 def main(package: str) -> None:
-    """Fail unless the example prints its row, and `round.py` passes."""
-    example = re.findall(r"```python\n(.*?)```", (HERE.parents[1] / "README.md").read_text(), re.DOTALL)[0]
+    """Fail unless the example prints its row, and `round.py` passes. On Windows, `test_windows.py` must pass too."""
+    example = re.findall(r"```python\n(.*?)```", (HERE.parents[1] / "README.md").read_text("utf-8"), re.DOTALL)[0]
     url = package if "://" in package else Path(package).resolve().as_uri()
     with tempfile.TemporaryDirectory() as folder:
         venv.create(Path(folder, "venv"), with_pip=True)
-        python = Path(folder, "venv", "bin", "python")
+        python = Path(folder, "venv", "Scripts" if sys.platform == "win32" else "bin", "python")
         subprocess.run([python, "-m", "pip", "install", "-q", f"strandline @ {url}", "pandas", "pyarrow"], check=True)
         shown = subprocess.run([python, "-c", example], cwd=folder, stdout=subprocess.PIPE, text=True, check=True)
         assert re.search(r"UA +2\.5", shown.stdout), shown.stdout
         subprocess.run([python, HERE / "round.py"], cwd=folder, check=True)
+        if sys.platform == "win32":
+            subprocess.run([python, "-m", "pip", "install", "-q", "pytest", "pytest-timeout"], check=True)
+            subprocess.run([python, "-m", "pytest", HERE / "test_windows.py"], cwd=folder, check=True)
 
 
 if __name__ == "__main__":

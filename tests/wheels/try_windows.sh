@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Runs test_windows.py with a wheel for Windows, under Wine: `try_windows.sh WHEEL`. Wine's files, a
+# Python from conda-forge and its packages are kept in .peers/windows.
+set -euo pipefail
+here=$(realpath "$(dirname "$0")")
+if ! command -v micromamba >/dev/null; then
+  echo "$1 was built and not tried: there is no micromamba" >&2
+  exit 1
+fi
+mkdir -p .peers/windows
+home=$(realpath .peers/windows)
+version=3.12
+
+install() {
+  "${PYTHON:-python3}" -m pip install -q --upgrade --target "$home/site" --only-binary=:all: --no-compile \
+    --platform win_amd64 --python-version $version "$@"
+}
+
+if [ ! -e "$home/.complete" ]; then
+  [ -e "$home/python/python.exe" ] ||
+    micromamba create -q -y --platform win-64 -p "$home/python" -c conda-forge python=$version >/dev/null
+  # With this module, `platform` calls a function that Wine lacks.
+  rm -f "$home/python/DLLs/_wmi.pyd"
+  echo ../../../site >"$home/python/Lib/site-packages/site.pth"
+  (
+    export WINEPREFIX=$home/prefix WINEARCH=win64 WINEDEBUG=-all WINEDLLOVERRIDES='mscoree=;mshtml='
+    wine wineboot -i
+    wine winecfg -v win10
+  )
+  library=$home/prefix/drive_c/windows/system32/bcryptprimitives.dll
+  [ -e "$library" ] || x86_64-w64-mingw32-gcc -shared -o "$library" "$here/prng.c" -ladvapi32
+  # pip chooses dependencies for the system that it runs on, so colorama and tzdata are named.
+  install colorama confluent-kafka pandas polars pyarrow pytest pytest-timeout tzdata
+  touch "$home/.complete"
+fi
+install --no-deps "$1"
+"$here/wine_python.sh" "$home" -m pytest -p no:cacheprovider "Z:$here/test_windows.py" </dev/null
