@@ -245,10 +245,16 @@ def test_what_needs_unix_is_refused() -> None:
         sl.Cluster(isolation="process")
     with pytest.raises(ExplorationError, match="do not work on Windows"):
         explore(print)
-    kerberos = {
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "GSSAPI",
-        "sasl.kerberos.service.name": "kafka",
-    }
-    with sl.Cluster(users={"alice": "secret"}) as cluster, pytest.raises(Exception, match="does not work on Windows"):
-        sl.connect(cluster.bootstrap_servers, config=kerberos).admin().list_topics()
+
+
+def test_a_login_by_kerberos_is_refused(tmp_path: Path) -> None:
+    keytab = tmp_path / "keytab"
+    keytab.write_bytes(b"\x05\x02")
+    module = f'com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="{keytab.as_posix()}";'
+    broker = {"sasl.enabled.mechanisms": "PLAIN,GSSAPI", "listener.name.sasl_plaintext.gssapi.sasl.jaas.config": module}
+    client = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI"}
+    with (
+        sl.Cluster(users={"alice": "secret"}, config=broker) as cluster,
+        pytest.raises(sl.errors.KafkaError, match=r"Kerberos \(GSSAPI\) does not work on Windows"),
+    ):
+        sl.connect(cluster.bootstrap_servers, config=client).admin().list_topics()
