@@ -173,6 +173,7 @@ impl Rows {
         Ok(self.count)
     }
 
+    #[inline(always)]
     fn partition(&self, target: &Target, row: usize) -> Result<Option<i32>, ClientError> {
         let Some(column) = &self.partition else {
             return Ok(match target {

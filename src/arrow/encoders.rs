@@ -1,4 +1,4 @@
-//! JSON encoders for Arrow types that arrow-json cannot write, or writes as something else.
+//! JSON encoders for Arrow types that arrow-json cannot write, or writes as something else; and a faster one for texts.
 //!
 //! | type | written as |
 //! |---|---|
@@ -19,6 +19,8 @@ use arrow_json::EncoderOptions;
 use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef};
 use parking_lot::Mutex;
+
+use super::scalars;
 
 /// The extension of a column whose text is JSON.
 pub const JSON: &str = "arrow.json";
@@ -51,6 +53,9 @@ pub(super) fn make<'a>(
         (Some(JSON), DataType::Utf8) => Box::new(Json(Texts::Small(array.as_string()), failed.clone())),
         (Some(JSON), DataType::LargeUtf8) => Box::new(Json(Texts::Large(array.as_string()), failed.clone())),
         (Some(JSON), DataType::Utf8View) => Box::new(Json(Texts::View(array.as_string_view()), failed.clone())),
+        (_, DataType::Utf8) => Box::new(Texts::Small(array.as_string())),
+        (_, DataType::LargeUtf8) => Box::new(Texts::Large(array.as_string())),
+        (_, DataType::Utf8View) => Box::new(Texts::View(array.as_string_view())),
         (_, DataType::Union(fields, _)) => {
             let union = array.as_union();
             let mut children = Vec::new();
@@ -102,15 +107,28 @@ enum Texts<'a> {
     View(&'a StringViewArray),
 }
 
+impl Texts<'_> {
+    #[inline]
+    fn value(&self, row: usize) -> &str {
+        match self {
+            Texts::Small(texts) => texts.value(row),
+            Texts::Large(texts) => texts.value(row),
+            Texts::View(texts) => texts.value(row),
+        }
+    }
+}
+
+impl Encoder for Texts<'_> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        scalars::text(self.value(row), out);
+    }
+}
+
 struct Json<'a>(Texts<'a>, Failed);
 
 impl Encoder for Json<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let text = match &self.0 {
-            Texts::Small(texts) => texts.value(row),
-            Texts::Large(texts) => texts.value(row),
-            Texts::View(texts) => texts.value(row),
-        };
+        let text = self.0.value(row);
         if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(text) {
             self.1.record(format!("a value in a JSON column is not valid JSON: {error}"));
         }

@@ -17,7 +17,7 @@
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`ScanParts`]) |
 //! | [`plan`] | the use of each table column in the records ([`TablePlan`]) |
-//! | `encode`, `objects`, [`encoders`] | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
+//! | `encode`, `objects`, [`encoders`], `scalars` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
 //! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]) |
 //! | [`files`] | CSV and JSON lines as records |
 //! | [`error`] | the errors |
@@ -54,6 +54,7 @@ pub mod plan;
 mod problems;
 mod reader;
 mod rows;
+mod scalars;
 pub mod scan;
 pub mod schema;
 pub mod schema_values;

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
-    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+    Int64Type, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
 use arrow_array::{Array, ArrayRef, Float64Array, make_array, new_empty_array};
 use arrow_cast::cast;
@@ -20,6 +20,7 @@ use arrow_schema::{ArrowError, DataType, Field, FieldRef, TimeUnit};
 use strandline_client::ClientError;
 
 use super::encoders::{self, Failed};
+use super::scalars::{self, Constant};
 use super::schema_values::json_marks;
 use super::schema_values::write_json::{Checker, Framing};
 
@@ -30,7 +31,7 @@ pub(super) struct ObjectRecipe {
     pub(super) columns: Vec<usize>,
     fields: Vec<FieldRef>,
     /// The text before each field's value: `{"name":` and `,"name":`.
-    lead: Vec<Vec<u8>>,
+    lead: Vec<Constant>,
     /// The text after the last field.
     end: &'static [u8],
     /// The schema of the values, if they have one.
@@ -70,7 +71,7 @@ impl ObjectRecipe {
             let field: FieldRef = Arc::new((*column).clone());
             make_encoder(&field, &empty, &recipe.options).map_err(unknown)?;
             let name = serde_json::Value::from(column.name().as_str());
-            recipe.lead.push(format!("{}{name}:", if at == 0 { '{' } else { ',' }).into_bytes());
+            recipe.lead.push(Constant::new(format!("{}{name}:", if at == 0 { '{' } else { ',' }).as_bytes()));
             recipe.columns.push(*index);
             recipe.fields.push(field);
         }
@@ -86,7 +87,7 @@ impl ObjectRecipe {
     pub(super) fn with_schema(mut self, framing: Framing) -> ObjectRecipe {
         (self.options, self.failed) = options(NotFinite::RefusesInfinity);
         if framing.top.is_alone() {
-            self.lead.iter_mut().for_each(Vec::clear);
+            self.lead.fill_with(|| Constant::new(b""));
             self.end = b"";
         }
         self.warning =
@@ -259,7 +260,8 @@ fn utc_type(data_type: &DataType) -> DataType {
 /// Writes one row after the other into the same buffer.
 pub(super) struct Objects<'a> {
     recipe: &'a ObjectRecipe,
-    fields: Vec<NullableEncoder<'a>>,
+    /// The encoder of each field, and its numbers if they are int64.
+    fields: Vec<(NullableEncoder<'a>, Option<&'a [i64]>)>,
     checker: Option<Box<Checker<'a>>>,
     buffer: Vec<u8>,
 }
@@ -268,7 +270,10 @@ impl<'a> Objects<'a> {
     /// Creates it for these columns, which must match the recipe.
     pub(super) fn new(recipe: &'a ObjectRecipe, columns: &'a [ArrayRef]) -> Result<Objects<'a>, ArrowError> {
         let fields = recipe.fields.iter().zip(columns);
-        let fields = fields.map(|(field, column)| make_encoder(field, column, &recipe.options));
+        let fields = fields.map(|(field, column)| {
+            let integers = column.as_primitive_opt::<Int64Type>().map(|integers| &integers.values()[..]);
+            make_encoder(field, column, &recipe.options).map(|encoder| (encoder, integers))
+        });
         let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
         let checker = recipe.framing.as_ref().and_then(|framing| Checker::new(framing, &own)).map(Box::new);
         Ok(Objects { recipe, fields: fields.collect::<Result<_, _>>()?, checker, buffer: Vec::new() })
@@ -282,11 +287,12 @@ impl<'a> Objects<'a> {
         self.buffer.clear();
         let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
         self.buffer.extend_from_slice(prefix);
-        for (field, lead) in self.fields.iter_mut().zip(&self.recipe.lead) {
-            self.buffer.extend_from_slice(lead);
-            match field.is_null(row) {
-                true => self.buffer.extend_from_slice(b"null"),
-                false => field.encode(row, &mut self.buffer),
+        for ((field, integers), lead) in self.fields.iter_mut().zip(&self.recipe.lead) {
+            lead.write(&mut self.buffer);
+            if field.is_null(row) {
+                self.buffer.extend_from_slice(b"null");
+            } else if !integers.is_some_and(|integers| scalars::short_integer(integers[row], &mut self.buffer)) {
+                field.encode(row, &mut self.buffer);
             }
         }
         self.buffer.extend_from_slice(self.recipe.end);

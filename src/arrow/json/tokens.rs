@@ -52,7 +52,7 @@ impl<'a> Value<'a> {
     }
 
     /// Appends a text without its quotes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
         self.at += 1;
         loop {
@@ -109,7 +109,7 @@ impl<'a> Value<'a> {
     }
 
     /// Reads an integer of up to 18 digits in its usual form. Otherwise it reads nothing.
-    #[inline]
+    #[inline(always)]
     pub(super) fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
         let sign = usize::from(rest.first() == Some(&b'-'));
@@ -126,7 +126,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn skip_number(&mut self) -> Option<()> {
         let rest = self.rest();
         // The first byte is a digit or the sign.
@@ -153,7 +153,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn skip_text(&mut self) -> Option<()> {
         self.take(b'"')?;
         loop {
@@ -219,7 +219,7 @@ impl Digits {
 
 /// Returns the position of the first quote or backslash. Most texts are so short that calling `memchr2` costs more than
 /// its search, so the first 16 bytes are searched as one number.
-#[inline]
+#[inline(always)]
 fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const ONES: u128 = u128::MAX / 0xFF;
     let Some((first, rest)) = bytes.split_first_chunk() else { return memchr2(b'"', b'\\', bytes) };
