@@ -15,8 +15,8 @@ pub enum ScanError {
     Invalid(String),
     /// Retention, compaction of a prefix, or DeleteRecords removed records of the scan before they were read.
     #[error(
-        "retention or DeleteRecords deleted records {from} to {log_start} of {partition} before they were read: start \
-         a new scan"
+        "retention, compaction or DeleteRecords deleted records {from} to {log_start} of {partition} before they were \
+         read: start a new scan"
     )]
     Gone {
         /// The partition.

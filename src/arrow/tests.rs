@@ -388,7 +388,8 @@ fn a_scan_is_a_snapshot_and_reports_deleted_records() {
     let kept = reader.next_batch().unwrap().unwrap();
     assert!(logs[0].delete_records(10));
     let error = taken.reader().next_batch().unwrap_err().to_string();
-    let expected = "retention or DeleteRecords deleted records 0 to 10 of t-0 before they were read: start a new scan";
+    let expected =
+        "retention, compaction or DeleteRecords deleted records 0 to 10 of t-0 before they were read: start a new scan";
     assert_eq!(error, expected);
     assert_eq!(taken.within(&[PartitionRange { partition: 0, start: 10, end: 99 }]).count().unwrap(), 30);
     assert_eq!(cells(&kept, "value")[0].as_deref(), Some(&[b'x'; 400][..]));
