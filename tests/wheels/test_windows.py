@@ -5,6 +5,7 @@ import errno
 import os
 import re
 import socket
+import stat
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -131,6 +132,26 @@ def test_a_fork_goes_its_own_way() -> None:
             assert values(fork, "orders") == ["both", "fork"]
         assert not fork.data_dir.exists()
         assert values(cluster, "orders") == ["both", "original"]
+
+
+def test_copies_that_share_files_are_deleted_in_any_order(tmp_path: Path) -> None:
+    large = ["x" * 10_000] * 250
+    with sl.Cluster() as cluster:
+        cluster.create_topic("orders", segment_bytes=1 << 20)
+        send(cluster, "orders", *large)
+        cluster.snapshot(tmp_path / "shared")
+        copies = [cluster.fork(), *(sl.Cluster(from_snapshot=tmp_path / "shared") for _ in range(2))]
+        for file in filter(Path.is_file, (tmp_path / "shared").rglob("*")):
+            copy = tmp_path / "read-only" / file.relative_to(tmp_path / "shared")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_bytes(file.read_bytes())
+            copy.chmod(stat.S_IREAD)
+        copies.append(sl.Cluster(from_snapshot=tmp_path / "read-only"))
+        assert all(values(one, "orders") == large for one in (cluster, *copies))
+        for one in copies:
+            one.close()
+            assert not one.data_dir.exists()
+        assert values(cluster, "orders") == large
 
 
 @pytest.mark.parametrize("name", ["backup", "backup.tar.zst"])

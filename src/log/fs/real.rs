@@ -92,7 +92,7 @@ impl FileSystem for RealFs {
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        fs::hard_link(file, name)
+        system::link(file, name)
     }
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use tempfile::TempDir;
 
 use strandline::cluster::{ForkOptions, LocalError};
 use strandline::common::clock::{Clock as _, ManualClock};
@@ -17,19 +16,19 @@ use crate::runtime::errors;
 use crate::runtime::errors::local;
 use crate::source::Source;
 use crate::source::brokers::Brokers;
+use crate::source::temporary::TemporaryDir;
 use crate::source::time::Time;
 
 /// Creates a temporary folder on the volume of `data_dir`, so that a copy can share its files.
-fn temporary_beside(data_dir: &Path) -> PyResult<TempDir> {
-    let prefix = "strandline-";
+fn temporary_beside(data_dir: &Path) -> PyResult<TemporaryDir> {
     match data_dir.parent() {
         Some(parent)
             if !RealFs::is_same_volume(&std::env::temp_dir(), data_dir) && RealFs::is_same_volume(parent, data_dir) =>
         {
             // The parent may be read-only. Then the files are copied.
-            Ok(TempDir::with_prefix_in(prefix, parent).or_else(|_| TempDir::with_prefix(prefix))?)
+            Ok(TemporaryDir::inside(parent).or_else(|_| TemporaryDir::new())?)
         }
-        _ => Ok(TempDir::with_prefix(prefix)?),
+        _ => Ok(TemporaryDir::new()?),
     }
 }
 

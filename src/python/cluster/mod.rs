@@ -21,7 +21,6 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use tempfile::TempDir;
 
 use strandline::cluster::{Access, BrokerSettings, LocalCluster, LocalError, metrics_table};
 use strandline::common::ids::NodeId;
@@ -46,6 +45,7 @@ use crate::runtime::errors::local;
 use crate::runtime::{Home, convert, errors};
 use crate::source::brokers::Brokers;
 use crate::source::settings::Config;
+use crate::source::temporary::TemporaryDir;
 use crate::source::time::Time;
 use crate::source::{CLOSE_CLIENTS, Source, SourceHandle};
 use crate::tables::batches::NativeBatch;
@@ -245,7 +245,7 @@ impl Cluster {
         access.protect_controllers(&mut settings);
         let named = settings.is_set("log.dirs") || settings.is_set("log.dir");
         let temporary = match (&data_dir, named) {
-            (None, false) => Some(TempDir::with_prefix("strandline-")?),
+            (None, false) => Some(TemporaryDir::new()?),
             _ => None,
         };
         let data_dir = match (&temporary, data_dir) {

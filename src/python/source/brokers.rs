@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tempfile::TempDir;
 
 use strandline::cluster::{Access, LocalCluster};
 use strandline::common::ids::NodeId;
 
 use crate::runtime;
 use crate::runtime::{Close, Closing};
+use crate::source::temporary::TemporaryDir;
 use crate::source::time::Time;
 
 /// The data of a cluster that is deleted when the cluster is closed.
 pub(crate) struct Temporary {
-    dir: TempDir,
+    dir: TemporaryDir,
     /// Whether its remote segments and tables are deleted too.
     is_fork: bool,
 }
@@ -40,7 +40,7 @@ impl Brokers {
     /// Holds the brokers of a cluster that has started.
     pub(crate) fn new(
         local: Arc<LocalCluster>,
-        temporary: Option<TempDir>,
+        temporary: Option<TemporaryDir>,
         data_dir: PathBuf,
         access: Access,
         time: Time,

@@ -4,6 +4,7 @@
 pub(crate) mod brokers;
 pub(crate) mod settings;
 pub(crate) mod store_keys;
+pub(crate) mod temporary;
 pub(crate) mod time;
 
 use std::sync::Arc;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use tempfile::TempDir;
 
 use strandline::arrow::source::SharedSource;
 use strandline::arrow::store::StoreSource;
@@ -22,6 +21,7 @@ use strandline::tiered::topics::{StoredTopics, is_store};
 
 use crate::runtime;
 use crate::runtime::{Home, errors};
+use crate::source::temporary::TemporaryDir;
 use crate::tables::origin::Origin;
 use crate::tables::scan::ScanArguments;
 use crate::tables::scannable::scannable;
@@ -100,7 +100,7 @@ pub(crate) fn open_log(
         return Err(PyValueError::new_err(sentence));
     }
     // An archive is unpacked for as long as its topics are used.
-    let unpacked = if is_archive(&data_dir) { Some(Arc::new(TempDir::with_prefix("strandline-")?)) } else { None };
+    let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
     if let Some(folder) = &unpacked {
         let done = runtime::outside(py, || unpack(&RealFs, &data_dir, folder.path()));
         done.map_err(|error| crate::runtime::errors::copy(&error))?;
@@ -113,7 +113,7 @@ pub(crate) fn open_log(
 /// Where logs are that no broker is asked for.
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
-    Dir(ReadOnlyDir, Option<Arc<TempDir>>),
+    Dir(ReadOnlyDir, Option<Arc<TemporaryDir>>),
     Store(StoredTopics, StoreLocation),
 }
 

@@ -69,6 +69,10 @@ pub(super) fn reflink(_file: &Path, _name: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
+    fs::hard_link(file, name)
+}
+
 pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
     let volume = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);

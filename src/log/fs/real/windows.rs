@@ -69,6 +69,14 @@ pub(super) fn reflink(_file: &Path, _name: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
+    // The new name would be read-only too, and so could not be deleted.
+    if fs::metadata(file)?.permissions().readonly() {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    fs::hard_link(file, name)
+}
+
 pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
     // The name of a shared folder must end with a backslash.
     let name: Vec<u16> = fs::canonicalize(dir)?.join("").as_os_str().encode_wide().chain([0]).collect();
