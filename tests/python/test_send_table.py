@@ -2,7 +2,9 @@
 
 import contextlib
 import datetime as dt
+import itertools
 import json
+import random
 import re
 import signal
 import threading
@@ -239,6 +241,17 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
         batches = [request for request in broker.requests() if request.api == "Produce"]
     assert not any(batch.error for batch in batches)
     assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= largest
+
+
+@pytest.mark.parametrize("settings", [{"acks": 0, "batch_size": 50_000}, {"acks": 1}])
+def test_rows_that_compress_less_than_those_before_still_fit(settings: dict[str, Any]) -> None:
+    values = [b"x" * 1000] * 12_000 + [random.Random(number).randbytes(1000) for number in range(3_000)]
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("large", partitions=1)
+        with cluster.producer(compression_type="lz4", buffer_memory=2 << 20, linger_ms=10_000, **settings) as producer:
+            producer.send_table(topic.name, pa.table({"v": values}), value="v")
+            with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
+                assert [message.value for message in itertools.islice(consumer, len(values))] == values
 
 
 @pytest.mark.parametrize("rows", [0, 1])

@@ -103,6 +103,8 @@ pub(crate) struct Waiting {
     pub(crate) created: Duration,
     /// The memory that is reserved for it, in bytes.
     pub(crate) reserved: usize,
+    /// The size at which it is full.
+    batch_size: usize,
 }
 
 impl std::fmt::Debug for Waiting {
@@ -210,7 +212,7 @@ impl Accumulator {
             drop(inner);
             return Err(Refused::Never(transactions.refusal()));
         }
-        if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, batch_size)) {
+        if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
             if let Some(full) = inner.open.take() {
                 inner.full.push_back(full);
                 self.wake.notify_one();
@@ -232,7 +234,7 @@ impl Accumulator {
         }
         open.delivery.set_records(index as u32 + 1);
         let taken = taken(&open.delivery, index as u32, timestamp);
-        if open.builder.is_full(batch_size)
+        if open.builder.is_full(open.batch_size)
             && let Some(full) = inner.open.take()
         {
             inner.full.push_back(full);
@@ -260,12 +262,14 @@ impl Accumulator {
         let transactional = self.transactions.is_some();
         let options = BatchOptions { compression, transactional, capacity: size, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);
-        if compression.codec() != Codec::None {
+        // The next records may compress less. A grown batch must fit all the same, and with `acks` 0 a batch that is too large
+        // is lost in silence.
+        if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
             builder.set_expected_ratio(topic.ratio.get());
         }
         let delivery = BatchDelivery::new(queue.topic.clone(), queue.partition);
         self.track(&delivery);
-        Ok(Waiting { builder, delivery, created: self.clock.monotonic(), reserved: size })
+        Ok(Waiting { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
     }
 
     fn too_large(&self, bound: usize) -> ClientError {

@@ -76,8 +76,8 @@ async fn limit(admin: Admin, topic: Arc<str>) -> Option<usize> {
     LIMITS.into_iter().map(value).min()?
 }
 
-/// Returns the size for a topic with this limit. It leaves room for a topic that compresses less than the producer, and most
-/// of the memory for batches that are not open.
+/// Returns the size for a topic with this limit. It is the size before compression, and leaves most of the memory for batches
+/// that are not open.
 fn grown(config: &ProducerConfig, limit: usize, partitions: usize) -> usize {
     let shares = [limit, config.max_request_size, config.buffer_memory / partitions.max(1)];
     shares.into_iter().fold(LARGEST, |size, share| size.min(share / 4)).max(config.batch_size)

@@ -225,7 +225,7 @@ impl Partition {
     }
 
     fn build(&mut self, waiting: Waiting) -> Next {
-        let Waiting { mut builder, delivery, created, reserved } = waiting;
+        let Waiting { mut builder, delivery, created, reserved, .. } = waiting;
         let (count, uncompressed) = (builder.record_count(), builder.uncompressed_size());
         let (identity, base_sequence) = (self.identity, self.next_sequence);
         if let Some(Identity { id, epoch }) = identity {
