@@ -284,6 +284,7 @@ fn of_number(text: &str) -> u16 {
         let seen = if plain { INTEGER | double } else { POINT | double };
         let seen = if number < 0 { seen | NEGATIVE } else { seen };
         return match number {
+            _ if double == NO_DOUBLE && number::is_printed_double(text) => FRACTION,
             _ if i64::try_from(number).is_ok() => seen,
             _ if u64::try_from(number).is_ok() => seen | UNSIGNED,
             _ if !plain && number::double(text).is_some() => FRACTION,

@@ -416,6 +416,9 @@ impl JsonBuilder {
         if decoder.len() > before + 1 || read < value.trim_ascii_end().len() {
             return Err("it is more than one object".to_owned());
         }
+        if !tokens::has_its_commas(value) {
+            return Err("a comma is missing, or is one too many".to_owned());
+        }
         Ok(())
     }
 }

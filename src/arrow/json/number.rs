@@ -66,6 +66,11 @@ pub(crate) fn is_integer(text: &str) -> bool {
     Parts::of(text).is_some_and(|parts| parts.exponent >= 0)
 }
 
+/// Returns whether a text is a double as programs print a large one: its shortest digits, with an exponent.
+pub(super) fn is_printed_double(text: &str) -> bool {
+    text.contains(['e', 'E']) && nearest(text).is_some_and(|value| Parts::of(&format!("{value:e}")) == Parts::of(text))
+}
+
 fn all_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -126,6 +126,34 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
 }
 
 #[test]
+fn a_large_double_is_no_integer() {
+    for (values, kind) in [
+        (["4.323009524508719e+16", "1.5"], DataType::Float64),
+        (["1.7672256001234568E18", "-4.323009524508719e16"], DataType::Float64),
+        (["9.007199254740993e15", "1"], DataType::Int64),
+        (["43230095245087190", "1"], DataType::Int64),
+    ] {
+        let values = values.map(|value| format!("{{\"a\": {value}}}"));
+        assert_eq!(infer(values.iter().map(String::as_str)).field(0).data_type(), &kind, "{values:?}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_missing_or_extra_comma_is_an_error(
+        items in prop::collection::vec((r#"-7|true|false|null|"a,"|"\\""|"\\\\"|\[\]|\{"b":1\}"#, ", ?|,| |,,"), 0..4),
+        between in ",|| ,,",
+    ) {
+        let items: String = items.iter().flat_map(|(item, after)| [item.as_str(), after]).collect();
+        let value = format!("{{\"b\":[{items}0]{between}\"a\":1}}");
+        let is_valid = serde_json::from_str::<serde_json::Value>(&value).is_ok();
+        for kind in [DataType::Int64, DataType::Int32] {
+            prop_assert_eq!(decode(one(kind), &[Some(&value)]).bad.is_empty(), is_valid, "{}", value);
+        }
+    }
+}
+
+#[test]
 fn nested_objects_need_no_tape() {
     let value = r#"{"user": {"name": "a", "visits": [{"at": 1}, null]}, "tags": [["x"], []]}"#;
     let mut builder = JsonBuilder::new(Arc::new(infer([value])), Inferred::Fields);

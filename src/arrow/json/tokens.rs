@@ -43,9 +43,8 @@ impl<'a> Value<'a> {
 
     #[inline]
     pub(super) fn number(&mut self) -> Option<&'a str> {
-        let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E');
         let start = self.at;
-        self.at += self.rest().iter().take_while(is_part).count();
+        self.at += self.rest().iter().take_while(|byte| is_part_of_number(**byte)).count();
         let number = self.text.get(start..self.at)?;
         // Only the other decoders use such a form, for words like NaN.
         (number.as_bytes().get(1) != Some(&b'+')).then_some(number)
@@ -185,6 +184,48 @@ impl<'a> Value<'a> {
         }
         self.take(close)
     }
+}
+
+/// Returns whether the values in each list and object have one comma between them, which arrow-json does not check: it reads
+/// `[12 500]` as two numbers. A comma at the end is allowed, because it has only one meaning.
+pub(super) fn has_its_commas(mut rest: &[u8]) -> bool {
+    let mut is_after_value = false;
+    while let Some((byte, after)) = rest.split_first() {
+        rest = after;
+        match byte {
+            b' ' | b'\n' | b'\r' | b'\t' => {}
+            b']' | b'}' => is_after_value = true,
+            b',' | b':' if is_after_value => is_after_value = false,
+            b',' | b':' => return false,
+            _ if is_after_value => return false,
+            b'[' | b'{' => {}
+            b'"' => {
+                is_after_value = true;
+                while let Some(end) = quote_or_backslash(rest) {
+                    let is_escape = rest[end] == b'\\';
+                    rest = rest.get(end + 1 + usize::from(is_escape)..).unwrap_or_default();
+                    if !is_escape {
+                        break;
+                    }
+                }
+            }
+            _ => {
+                is_after_value = true;
+                let length = match byte {
+                    b't' | b'n' => 3,
+                    b'f' => 4,
+                    _ => rest.iter().take_while(|byte| is_part_of_number(**byte)).count(),
+                };
+                rest = rest.get(length..).unwrap_or_default();
+            }
+        }
+    }
+    true
+}
+
+#[inline]
+fn is_part_of_number(byte: u8) -> bool {
+    matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E')
 }
 
 /// The digits at the start of eight bytes. They are read as one number, because the processor cannot predict where a loop over
