@@ -140,7 +140,7 @@ bench-micro: ## measure single modules; ONLY=log selects those with `log` in the
 	$(if $(ONLY),,cargo bench --bench large_cluster)
 
 MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
-# `pip` builds in half the time, for wheels that are not published.
+# `pip` builds in less time, for wheels that are not published.
 PROFILE ?= release
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
