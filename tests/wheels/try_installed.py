@@ -17,7 +17,7 @@ def main(package: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         venv.create(Path(folder, "venv"), with_pip=True)
         python = Path(folder, "venv", "Scripts" if sys.platform == "win32" else "bin", "python")
-        subprocess.run([python, "-m", "pip", "install", "-q", f"strandline @ {url}", "pandas", "pyarrow"], check=True)
+        subprocess.run([python, "-m", "pip", "install", "-q", url, "pandas", "pyarrow"], check=True)
         shown = subprocess.run([python, "-c", example], cwd=folder, stdout=subprocess.PIPE, text=True, check=True)
         assert re.search(r"UA +2\.5", shown.stdout), shown.stdout
         subprocess.run([python, HERE / "round.py"], cwd=folder, check=True)
