@@ -226,6 +226,11 @@ impl Broker {
         &self.metadata.controller
     }
 
+    /// Waits until this broker has carried out all changes in its current metadata: its partitions answer accordingly.
+    pub async fn published(&self) {
+        self.metadata.published().await;
+    }
+
     /// Returns how many bytes of deleted segments are still in use, by tables that were read from them, or briefly by a
     /// response that is being sent. The disk space is free when those are dropped.
     pub fn held_bytes(&self) -> u64 {

@@ -1,5 +1,7 @@
 //! The health of a cluster: every running broker can lead, and every partition has a leader and all its running
 //! replicas in sync. Each broker evaluates this, and the leaders and replicas of a topic, from its own metadata.
+//!
+//! A broker's partitions learn of a change a moment after its metadata. So it answers only when it has carried out what it read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,8 +11,11 @@ use strandline_common::ids::NodeId;
 use strandline_metadata::Image;
 
 /// Returns why the cluster is not healthy according to `broker`, if `running` are the running brokers.
-pub(super) fn of(broker: &Broker, running: &[NodeId]) -> Option<String> {
+pub(super) async fn of(broker: &Broker, running: &[NodeId]) -> Option<String> {
     let problem = broker.controller().read(|image| problem(image, running));
+    if problem.is_none() {
+        broker.published().await;
+    }
     problem.map(|what| format!("as broker {} sees it, {what}", broker.node().id))
 }
 
@@ -24,6 +29,7 @@ pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&Image) -> Opti
     let mut news = broker.controller().subscribe();
     loop {
         if let Some(found) = broker.controller().read(&find) {
+            broker.published().await;
             return found;
         }
         if news.recv().await.is_none() {

@@ -137,7 +137,7 @@ impl Subject {
             Order::EndSession(group, member) => {
                 return Answer::Code(self.broker.end_session(&group, &member).await.code());
             }
-            Order::Problem(running) => return Answer::Problem(health::of(&self.broker, &running)),
+            Order::Problem(running) => return Answer::Problem(health::of(&self.broker, &running).await),
             Order::UntilHealthy(running) => health::until_well(&self.broker, &running).await,
             Order::UntilLed(topic, partition, not_in) => {
                 let find = |image: &Image| health::leader(image, &topic, partition, &not_in);

@@ -97,7 +97,8 @@ impl LocalCluster {
         }
     }
 
-    /// Waits until the leader of a partition is a running broker that is not in `not_in`, and returns it.
+    /// Waits until the leader of a partition is a running broker that is not in `not_in`, and returns it. It also waits
+    /// until that broker knows that it leads, but at most a second, because it may be cut off.
     ///
     /// # Errors
     /// [`LocalError::Late`] after `within`.
@@ -139,13 +140,17 @@ impl LocalCluster {
                 }
             }
         };
-        tokio::select! {
-            leader = led => Ok(leader),
+        let leader = tokio::select! {
+            leader = led => leader,
             () = self.clock.sleep(within) => {
                 let what = format!("partition {partition} of {topic:?} has no running leader outside {not_in:?}");
-                Err(LocalError::Late { what, within })
+                return Err(LocalError::Late { what, within });
             }
-        }
+        };
+        let others = self.ids().into_iter().filter(|id| *id != leader).collect();
+        let itself = self.responsive().into_iter().filter(|member| member.id == leader).collect();
+        self.send_to(itself, &Order::UntilLed(topic.to_owned(), partition, others)).await;
+        Ok(leader)
     }
 
     /// Waits until every replica of a topic is in sync according to all running brokers.
@@ -186,7 +191,6 @@ impl LocalCluster {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    /// The errors of the request; the result has the error of each topic.
     pub async fn create_topics(
         &self,
         admin: &Admin,
@@ -207,7 +211,11 @@ impl LocalCluster {
     }
 
     pub(super) async fn send_to_all(&self, order: &Order) {
-        let asking = self.responsive().into_iter().map(|member| member.runner.ask(order.clone()));
+        self.send_to(self.responsive(), order).await;
+    }
+
+    async fn send_to(&self, members: Vec<&Member>, order: &Order) {
+        let asking = members.into_iter().map(|member| member.runner.ask(order.clone()));
         tokio::select! {
             _ = futures_util::future::join_all(asking) => {}
             () = self.clock.sleep(LAST_WORD) => {}

@@ -36,5 +36,6 @@ mod sources;
 mod storage_failures;
 mod throttle;
 mod transactions;
+mod waits;
 mod wire;
 mod wording;

@@ -1,0 +1,48 @@
+//! The waits of a cluster return when its brokers act on a state, not when they have only heard of it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use strandline::metadata::records::PartitionChangeRecord;
+use strandline::metadata::{Image, MetadataRecord};
+use tokio::sync::oneshot;
+
+use crate::cluster::{PATIENCE, Shore, run};
+
+#[test]
+fn no_wait_returns_before_a_partition_knows_of_a_change() {
+    run(async {
+        let shore = Shore::with(&[("replica.lag.time.max.ms", "600000")]).await;
+        shore.create("t", 1).await;
+        let (cluster, leader) = (&shore.cluster, shore.leader("t"));
+        let broker = cluster.broker(leader).unwrap();
+        let partition = broker.open_partition("t", 0).await.unwrap();
+        let (topic_id, epoch) = (partition.topic_id(), partition.leader_epoch());
+
+        // While its log is locked, the partition cannot take the new leader epoch.
+        let ((locked, is_locked), (unlock, is_unlocked)) = (oneshot::channel(), oneshot::channel::<()>());
+        let held = partition.clone();
+        std::thread::spawn(move || held.with_log(|_| (locked.send(()), is_unlocked.blocking_recv())));
+        is_locked.await.unwrap();
+        let mut news = broker.controller().subscribe();
+        let change = PartitionChangeRecord { topic_id, partition_id: 0, leader, ..Default::default() };
+        let active = cluster.broker(shore.controller()).unwrap();
+        active.controller().propose(|_| Ok(((), vec![MetadataRecord::PartitionChange(change)]))).await.unwrap();
+        while broker.controller().read(|image: &Image| image.partition("t", 0).unwrap().leader_epoch) == epoch {
+            news.recv().await.unwrap();
+        }
+
+        let none = BTreeSet::new();
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(Duration::from_millis(100)) => {}
+            _ = cluster.wait_healthy(PATIENCE) => panic!("wait_healthy returned"),
+            _ = cluster.wait_in_sync("t", PATIENCE) => panic!("wait_in_sync returned"),
+            _ = cluster.wait_leader("t", 0, &none, PATIENCE) => panic!("wait_leader returned"),
+        }
+        drop(unlock);
+        cluster.wait_healthy(PATIENCE).await.unwrap();
+        assert_eq!(partition.leader_epoch(), epoch + 1);
+        cluster.stop_all().await.unwrap();
+    });
+}
