@@ -243,6 +243,18 @@ def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
     assert 0.9 * largest < 1000 * max(batch.records or 0 for batch in batches) <= largest
 
 
+@pytest.mark.parametrize("acks", ["all", 0])
+def test_the_batches_of_a_large_table_fit_the_requests_that_its_broker_takes(acks: Any) -> None:
+    values = [b"%01000d" % number for number in range(8_000)]
+    with sl.Cluster(socket_request_max_bytes=200_000) as cluster:
+        topic = cluster.create_topic("large", partitions=1)
+        with cluster.producer(acks=acks, buffer_memory=2 << 20, linger_ms=10_000) as producer:
+            assert not producer.send_table(topic.name, pa.table({"v": values}), value="v").failed
+            # With `acks` 0 there is no answer to wait for.
+            with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
+                assert [message.value for message in itertools.islice(consumer, len(values))] == values
+
+
 @pytest.mark.parametrize("settings", [{"acks": 0, "batch_size": 50_000}, {"acks": 1}])
 def test_rows_that_compress_less_than_those_before_still_fit(settings: dict[str, Any]) -> None:
     values = [b"x" * 1000] * 12_000 + [random.Random(number).randbytes(1000) for number in range(3_000)]

@@ -1,26 +1,32 @@
 //! The size of a table's batches. A request has one batch of a partition, so with the default `batch.size` most of the time
 //! of a large table would go into requests.
 //!
-//! If `batch.size` is not set, the batches grow once a table has proved to be large. The topic's configs are requested first,
-//! because a batch that the broker refuses is lost with `acks` 0, and can be overtaken without idempotence. The sending does
-//! not wait for the answer, and without one the size stays.
+//! If `batch.size` is not set, the batches grow once a table has proved to be large. The configs of the topic and of its brokers
+//! are requested first, because a batch that a broker refuses is lost with `acks` 0, and can be overtaken without idempotence.
+//! The sending does not wait for the answers, and without one the size stays.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::{join, join_all};
+use strandline_common::ids::NodeId;
 use tokio::task::JoinHandle;
 
 use super::Producer;
 use crate::admin::Admin;
 use crate::admin::configs::Resource;
 use crate::config::ProducerConfig;
+use crate::metadata::ClusterView;
 
 /// The number of batches after which a table is large.
 const MANY_BATCHES: usize = 64;
 /// Larger batches gain little.
 const LARGEST: usize = 256 << 10;
 /// The configs of a topic that limit a batch.
-const LIMITS: [&str; 2] = ["max.message.bytes", "segment.bytes"];
+const OF_BATCH: &[&str] = &["max.message.bytes", "segment.bytes"];
+/// The configs of a broker that limit a request.
+const OF_REQUEST: &[&str] = &["socket.request.max.bytes"];
 
 /// See the module.
 pub(super) struct BatchSize {
@@ -30,9 +36,14 @@ pub(super) struct BatchSize {
 
 enum State {
     Small,
-    /// The request for the largest batch that the topic takes.
-    Asking(JoinHandle<Option<usize>>),
+    Asking(JoinHandle<Option<Limits>>),
     Settled,
+}
+
+/// The largest sizes that all brokers of a topic take.
+struct Limits {
+    batch: usize,
+    request: usize,
 }
 
 impl BatchSize {
@@ -45,12 +56,13 @@ impl BatchSize {
         match &mut self.state {
             State::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
-                self.state = State::Asking(producer.network.connector().runtime.spawn(limit(admin, topic.clone())));
+                let asking = limits(admin, topic.clone(), brokers(&producer.network.view(), topic));
+                self.state = State::Asking(producer.network.connector().runtime.spawn(asking));
             }
             State::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
-                if let Ok(Some(limit)) = answer {
-                    self.bytes = grown(&producer.config, limit, partitions);
+                if let Ok(Some(limits)) = answer {
+                    self.bytes = grown(&producer.config, &limits, partitions);
                 }
                 self.state = State::Settled;
             }
@@ -67,18 +79,57 @@ impl Drop for BatchSize {
     }
 }
 
-/// Returns the size of the largest batch that a topic takes; `None` if its configs cannot be read.
-async fn limit(admin: Admin, topic: Arc<str>) -> Option<usize> {
-    let described = admin.describe_configs(&[Resource::Topic(topic.to_string())], false).await.ok()?;
-    let configs = described.into_iter().next()?.1.ok()?;
-    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_ref()?.parse::<usize>().ok();
-    // `None` is less than any number.
-    LIMITS.into_iter().map(value).min()?
+/// Returns the running brokers that lead a partition of a topic, or may come to.
+fn brokers(view: &ClusterView, topic: &str) -> BTreeSet<NodeId> {
+    let partitions = view.topics.get(topic).into_iter().flat_map(|topic| &topic.partitions);
+    partitions.flat_map(|partition| &partition.replicas).copied().filter(|id| view.brokers.contains_key(id)).collect()
 }
 
-/// Returns the size for a topic with this limit. It is the size before compression, and leaves most of the memory for batches
-/// that are not open.
-fn grown(config: &ProducerConfig, limit: usize, partitions: usize) -> usize {
-    let shares = [limit, config.max_request_size, config.buffer_memory / partitions.max(1)];
+/// Returns `None` if any of the configs cannot be read.
+async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<Limits> {
+    let requests = brokers.into_iter().map(|id| least(&admin, Resource::Broker(Some(id)), OF_REQUEST));
+    let (batch, requests) = join(least(&admin, Resource::Topic(topic.to_string()), OF_BATCH), join_all(requests)).await;
+    // `None` is less than any number.
+    Some(Limits { batch: batch?, request: requests.into_iter().min()?? })
+}
+
+/// Returns the least value of these configs; `None` if one cannot be read.
+async fn least(admin: &Admin, resource: Resource, names: &[&str]) -> Option<usize> {
+    let described = admin.describe_configs(&[resource], false).await.ok()?;
+    let configs = described.into_iter().next()?.1.ok()?;
+    let value = |name: &&str| configs.iter().find(|config| config.name == *name)?.value.as_ref()?.parse::<usize>().ok();
+    names.iter().map(value).min()?
+}
+
+/// Returns the size within these limits. It is the size before compression, and leaves most of the memory for batches that are
+/// not open.
+fn grown(config: &ProducerConfig, limits: &Limits, partitions: usize) -> usize {
+    // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
+    let takes_any = limits.request / 2 >= config.max_request_size;
+    let of_request = limits.request / if takes_any { 1 } else { partitions.max(1) };
+    let shares = [limits.batch, of_request, config.max_request_size, config.buffer_memory / partitions.max(1)];
     shares.into_iter().fold(LARGEST, |size, share| size.min(share / 4)).max(config.batch_size)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use strandline_config::Scope;
+    use strandline_connection::testing::values;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_request_with_grown_batches_fits(
+            request in 1..4usize << 20,
+            max_request_size in 1..2usize << 20,
+            partitions in 1..40usize,
+        ) {
+            let config = ProducerConfig { max_request_size, ..ProducerConfig::new(&values(Scope::Producer, &[])).unwrap() };
+            let size = grown(&config, &Limits { batch: 1 << 20, request }, partitions);
+            let fullest = size * partitions.min(max_request_size.div_ceil(size));
+            prop_assert!(size == config.batch_size || fullest < request, "{size}");
+        }
+    }
 }
