@@ -279,10 +279,11 @@ impl Lifecycle {
     /// Returns whether the metadata log has waited too long for one write. The active controller cannot fence itself then.
     fn disk_hangs(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
-        let write = self.metadata.controller.awaited_write().filter(|_| !self.metadata.is_active_controller());
+        let write = self.metadata.controller.awaited_write();
         let mut awaited = self.awaited_write.lock();
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
-        let hangs = awaited.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGING);
+        let is_late = awaited.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGING);
+        let hangs = is_late && !self.metadata.is_active_controller();
         if !self.hangs.swap(hangs, Ordering::Relaxed) && hangs {
             let seconds = HANGING.as_secs();
             tracing::error!("a write to the disk has not ended after {seconds} s: this broker is fenced until it does");

@@ -11,7 +11,8 @@
 //!
 //! openraft does nothing else while it waits for the disk, and a disk that is busy with records can take a second to sync
 //! the log. So a leader then sends signs of life instead of heartbeats, and followers respond to them at once. If one
-//! operation of its disk takes longer than [`SLOWEST_DISK`], another node should lead, and the leader is silent.
+//! operation of its disk takes longer than [`SLOWEST_DISK`], another node should lead. The leader resigns until the operation has
+//! ended, even if the voters respond, because openraft cannot learn of a successor meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -245,14 +246,15 @@ pub(super) async fn beat(core: Arc<Core>) {
                 let operation = core.store.awaited.load(Ordering::Relaxed);
                 awaited = (operation, if operation == awaited.0 { awaited.1 + 1 } else { 0 });
                 unanswered = if core.is_reached_within(patience) { 0 } else { unanswered.saturating_add(1) };
-                core.peers.set_resigned(core.timing.heartbeat * unanswered > patience);
+                let hangs = operation != 0 && core.timing.heartbeat * awaited.1 >= SLOWEST_DISK;
+                core.peers.set_resigned(hangs || core.timing.heartbeat * unanswered > patience);
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {
                     // This fails only if openraft has stopped.
                     let _ = core.raft().trigger().heartbeat().await;
                     core.spawn(show_life_if_alive(core.clone()));
-                } else if core.timing.heartbeat * awaited.1 < SLOWEST_DISK {
+                } else {
                     core.show_life(true);
                 }
             }

@@ -50,6 +50,10 @@ async fn a_slow_disk_is_no_reason_for_an_election_unless_it_hangs() {
     let proposal = tokio::spawn(async move { make(&node, "lost").await });
     let next = within(Duration::from_secs(7), quorum.leader(&others)).await;
     soon(make(&quorum.nodes[&next], "ebb")).await.unwrap();
+    let mut known = quorum.nodes[&leader].leader();
+    soon(known.wait_for(|known| !known.is_us)).await.unwrap();
+    let leads_again = tokio::time::timeout(Duration::from_secs(10), known.wait_for(|known| known.is_us)).await.is_ok();
+    assert!(!leads_again, "the voters respond to it, but its disk still hangs");
     proposal.abort();
     quorum.kill(leader).await;
     quorum.stop().await;
