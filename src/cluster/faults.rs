@@ -58,6 +58,7 @@ impl LocalCluster {
         change(&mut links);
         let telling = self.members.iter().map(|member| member.runner.send(Order::Links(links.clone())));
         futures_util::future::join_all(telling).await;
+        self.changes.send_replace(());
     }
 
     /// Lets a broker's disk fail from now on. A fault with a limited number of failures needs a running broker, and

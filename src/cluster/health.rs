@@ -2,17 +2,41 @@
 //! replicas in sync. Each broker evaluates this, and the leaders and replicas of a topic, from its own metadata.
 //!
 //! A broker's partitions learn of a change a moment after its metadata. So it answers only when it has carried out what it read.
+//! The metadata shows a dead broker or a cut link only after a timeout, and never without a quorum: [`Conditions`] has those.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
 use strandline_metadata::Image;
 
-/// Returns why the cluster is not healthy according to `broker`, if `running` are the running brokers.
-pub(super) async fn of(broker: &Broker, running: &[NodeId]) -> Option<String> {
-    let problem = broker.controller().read(|image| problem(image, running));
+use super::links::Links;
+
+/// What the cluster knows of its brokers before their metadata does.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Conditions {
+    pub(super) running: Vec<NodeId>,
+    pub(super) links: Links,
+}
+
+impl Conditions {
+    /// Returns whether both brokers run, and requests and responses pass between them.
+    fn connect(&self, one: NodeId, other: NodeId) -> bool {
+        let is_cut = self.links.is_cut(one, other) || self.links.is_cut(other, one);
+        !is_cut && self.running.contains(&one) && self.running.contains(&other)
+    }
+
+    /// Returns whether other brokers run, and this one reaches none of them.
+    fn isolate(&self, id: NodeId) -> bool {
+        self.running.len() > 1 && !self.running.iter().any(|other| *other != id && self.connect(id, *other))
+    }
+}
+
+/// Returns why the cluster is not healthy according to `broker`.
+pub(super) async fn of(broker: &Broker, conditions: &Conditions) -> Option<String> {
+    let problem = broker.controller().read(|image| problem(image, conditions));
     if problem.is_none() {
         broker.published().await;
     }
@@ -20,8 +44,8 @@ pub(super) async fn of(broker: &Broker, running: &[NodeId]) -> Option<String> {
 }
 
 /// Returns when the cluster is healthy; never, if the broker stops before.
-pub(super) async fn until_well(broker: &Arc<Broker>, running: &[NodeId]) {
-    until(broker, |image| problem(image, running).is_none().then_some(())).await;
+pub(super) async fn until_well(broker: &Arc<Broker>, conditions: &Conditions) {
+    until(broker, |image| problem(image, conditions).is_none().then_some(())).await;
 }
 
 /// Returns when `find` finds something in the metadata of `broker`; never, if the broker stops before.
@@ -45,9 +69,12 @@ pub(super) fn leader(image: &Image, topic: &str, partition: i32, not_in: &BTreeS
 }
 
 /// Returns whether a topic exists, and all its replicas are in sync.
-pub(super) fn in_sync(image: &Image, topic: &str) -> Option<()> {
+pub(super) fn in_sync(image: &Image, topic: &str, conditions: &Conditions) -> Option<()> {
     let mut partitions = image.topic(topic)?.partitions.iter();
-    partitions.all(|partition| partition.isr.len() == partition.replicas.len()).then_some(())
+    let is_in_sync = partitions.all(|partition| {
+        partition.replicas.iter().all(|id| partition.isr.contains(id) && conditions.connect(*id, partition.leader))
+    });
+    is_in_sync.then_some(())
 }
 
 /// Returns whether these topics exist.
@@ -65,10 +92,14 @@ pub(super) fn active(image: &Image, id: NodeId) -> Option<()> {
     image.broker(id)?.is_active().then_some(())
 }
 
-fn problem(image: &Image, running: &[NodeId]) -> Option<String> {
+fn problem(image: &Image, conditions: &Conditions) -> Option<String> {
+    let running = &conditions.running;
     for id in running {
         if !image.broker(*id).is_some_and(|broker| broker.is_active()) {
             return Some(format!("broker {id} is fenced"));
+        }
+        if conditions.isolate(*id) {
+            return Some(format!("broker {id} is cut off from the others"));
         }
     }
     image.topics().find_map(|topic| {
@@ -80,7 +111,8 @@ fn problem(image: &Image, running: &[NodeId]) -> Option<String> {
             if !running.contains(&partition.leader) {
                 return Some(format!("{name} is led by {}, which does not run", partition.leader));
             }
-            let missing = partition.replicas.iter().find(|id| running.contains(id) && !partition.isr.contains(id));
+            let follows = |id: &NodeId| partition.isr.contains(id) && conditions.connect(*id, partition.leader);
+            let missing = partition.replicas.iter().find(|id| running.contains(id) && !follows(id));
             missing.map(|id| format!("broker {id} is not in sync with {name}"))
         })
     })

@@ -25,7 +25,7 @@ use strandline_log::fs::{Durability, RealFs};
 use strandline_metadata::Image;
 use strandline_snapshot::CopyError;
 
-use super::health;
+use super::health::{self, Conditions};
 use super::links::Links;
 use super::network::Network;
 use super::properties::Properties;
@@ -56,14 +56,14 @@ pub(super) enum Order {
     Advertise(Option<Release>),
     /// End the session of a member: the group's id and the member's.
     EndSession(String, String),
-    /// Return at once why the cluster is not healthy according to this broker, if these brokers run.
-    Problem(Vec<NodeId>),
+    /// Return at once why the cluster is not healthy according to this broker.
+    Problem(Conditions),
     /// Answer when the cluster is healthy according to this broker.
-    UntilHealthy(Vec<NodeId>),
+    UntilHealthy(Conditions),
     /// Return the leader of a partition: answer when there is one that is not in this set.
     UntilLed(String, i32, BTreeSet<NodeId>),
     /// Answer when all replicas of a topic are in sync.
-    UntilInSync(String),
+    UntilInSync(String, Conditions),
     /// Answer when the broker knows these topics.
     UntilKnown(Vec<String>),
     /// Answer when the broker knows that this other broker is fenced.
@@ -137,13 +137,15 @@ impl Subject {
             Order::EndSession(group, member) => {
                 return Answer::Code(self.broker.end_session(&group, &member).await.code());
             }
-            Order::Problem(running) => return Answer::Problem(health::of(&self.broker, &running).await),
-            Order::UntilHealthy(running) => health::until_well(&self.broker, &running).await,
+            Order::Problem(conditions) => return Answer::Problem(health::of(&self.broker, &conditions).await),
+            Order::UntilHealthy(conditions) => health::until_well(&self.broker, &conditions).await,
             Order::UntilLed(topic, partition, not_in) => {
                 let find = |image: &Image| health::leader(image, &topic, partition, &not_in);
                 return Answer::Leader(health::until(&self.broker, find).await);
             }
-            Order::UntilInSync(topic) => health::until(&self.broker, |image| health::in_sync(image, &topic)).await,
+            Order::UntilInSync(topic, conditions) => {
+                health::until(&self.broker, |image| health::in_sync(image, &topic, &conditions)).await;
+            }
             Order::UntilKnown(topics) => health::until(&self.broker, |image| health::known(image, &topics)).await,
             Order::Metrics => return Answer::Metrics(self.broker.metrics().await.all().collect()),
             Order::PrepareCut => self.broker.prepare_cut().await,

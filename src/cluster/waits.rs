@@ -1,7 +1,7 @@
 //! Waits for conditions, so that tests need no sleep; and calls that return only after all brokers know of a change.
 //!
 //! Brokers answer when a condition is met in their own metadata ([`health`](super::health)). Whenever a broker starts,
-//! stops or dies, the running brokers are asked again.
+//! stops or dies, or a link changes, the running brokers are asked again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use strandline_client::admin::{Admin, Each};
 use strandline_client::network::Network;
 use strandline_common::ids::NodeId;
 
+use super::health::Conditions;
 use super::local::{LocalCluster, LocalError, Member};
 use super::orders::{Answer, Order};
 use super::runner::BrokerState;
@@ -47,7 +48,8 @@ impl LocalCluster {
                     // Only a change can make it healthy.
                     std::future::pending::<()>().await;
                 }
-                let asking = up.iter().map(|member| member.runner.ask(Order::UntilHealthy(ids(&up))));
+                let order = Order::UntilHealthy(self.conditions(&up).await);
+                let asking = up.iter().map(|member| member.runner.ask(order.clone()));
                 futures_util::future::join_all(asking).await;
                 // Each broker has answered at a different time, so all are asked again at once.
                 self.problem().await.is_none()
@@ -69,8 +71,9 @@ impl LocalCluster {
         if let Some(paused) = up.iter().find(|member| member.state() == BrokerState::Paused) {
             return Some(format!("broker {} is paused", paused.id));
         }
+        let order = Order::Problem(self.conditions(&up).await);
         let asking = up.iter().map(|member| async {
-            match member.runner.ask(Order::Problem(ids(&up))).await {
+            match member.runner.ask(order.clone()).await {
                 Some(Answer::Problem(problem)) => problem,
                 _ => Some(format!("broker {} has ended", member.id)),
             }
@@ -153,7 +156,7 @@ impl LocalCluster {
         Ok(leader)
     }
 
-    /// Waits until every replica of a topic is in sync according to all running brokers.
+    /// Waits until every replica of a topic runs, reaches its leader, and is in sync according to all running brokers.
     ///
     /// # Errors
     /// [`LocalError::Late`] after `within`.
@@ -166,8 +169,8 @@ impl LocalCluster {
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }
-                    let asking =
-                        responsive.iter().map(|member| member.runner.ask(Order::UntilInSync(topic.to_owned())));
+                    let order = Order::UntilInSync(topic.to_owned(), self.conditions(&responsive).await);
+                    let asking = responsive.iter().map(|member| member.runner.ask(order.clone()));
                     futures_util::future::join_all(asking).await.iter().all(Option::is_some)
                 };
                 tokio::select! {
@@ -236,8 +239,8 @@ impl LocalCluster {
     pub(super) fn responsive(&self) -> Vec<&Member> {
         self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect()
     }
-}
 
-fn ids(members: &[&Member]) -> Vec<NodeId> {
-    members.iter().map(|member| member.id).collect()
+    async fn conditions(&self, running: &[&Member]) -> Conditions {
+        Conditions { running: running.iter().map(|member| member.id).collect(), links: self.links.lock().await.clone() }
+    }
 }

@@ -1,5 +1,6 @@
 """Tests of the methods that wait for a leader and for replicas in sync."""
 
+from concurrent.futures import ThreadPoolExecutor
 from typing import Literal
 
 import pytest
@@ -27,6 +28,35 @@ def test_waiting_for_a_new_leader_and_for_replicas_in_sync(isolation: Literal["t
         cluster.brokers[first].start()
         cluster.wait_in_sync("t")
         assert cluster.topic("t").describe().in_sync
+
+
+def test_the_waits_see_faults_that_the_cluster_has_not_noticed() -> None:
+    with sl.Cluster(brokers=3) as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.create_topic("t", replication_factor=3)
+        cluster.wait_healthy()
+        leader = cluster.wait_leader("t")
+        one, other = (broker for broker in cluster.brokers if broker.id != leader)
+
+        def is_out_of_sync() -> None:
+            with pytest.raises(TimeoutError, match="not every replica"):
+                cluster.wait_in_sync("t", timeout=0.05)
+
+        cluster.network.block(one.id, leader)
+        is_out_of_sync()
+        with pytest.raises(TimeoutError, match=f"broker {one.id} is not in sync with t-0"):
+            cluster.wait_healthy(timeout=0.05)
+        waiting = pool.submit(cluster.wait_healthy)
+        cluster.network.partition({0}, {1}, {2})
+        with pytest.raises(TimeoutError, match="broker 0 is cut off from the others"):
+            cluster.wait_healthy(timeout=0.05)
+        cluster.network.heal()
+        waiting.result()
+        one.pause()
+        is_out_of_sync()
+        # Without a quorum, the two stay in the ISR.
+        other.kill()
+        one.kill()
+        is_out_of_sync()
 
 
 def test_every_broker_knows_new_topics_and_lost_brokers() -> None:
