@@ -12,6 +12,7 @@ use arrow_json::reader::{Tape, TapeElement};
 use arrow_schema::DataType;
 use parking_lot::Mutex;
 
+use super::number::is_number;
 use super::text;
 
 /// A value that does not fit its column.
@@ -73,10 +74,13 @@ impl Notes {
             TapeElement::StartObject(end) if end - at > 1000 => value.push_str("a large object"),
             _ => text::write(&mut value, tape, at),
         }
-        let is_unreadable =
-            matches!(tape.get(at), TapeElement::Number(index) if text::is_unreadable(tape.get_string(index)));
+        let number = if let TapeElement::Number(index) = tape.get(at) { Some(tape.get_string(index)) } else { None };
+        let is_unreadable = number.is_some_and(text::is_unreadable);
+        let is_malformed =
+            number.is_some_and(|number| text::written(number) == number && !is_number(number.as_bytes()));
         let problem = match wanted {
             _ if is_unreadable => "which is not UTF-8: errors='null' leaves out only this field".to_owned(),
+            _ if is_malformed => "which is not a valid number in JSON".to_owned(),
             DataType::Struct(_) | DataType::Map(..) => "which is not an object".to_owned(),
             wanted if wanted.is_nested() => "which is not a list".to_owned(),
             wanted => format!("which is not {}", wanted.to_string().to_lowercase()),

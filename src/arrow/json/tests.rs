@@ -126,6 +126,14 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
 }
 
 #[test]
+fn a_malformed_number_is_called_so() {
+    for kind in [DataType::Utf8, DataType::Int64, DataType::Float64] {
+        let bad = decode(one(kind), &[Some(r#"{"a": 01067}"#)]).bad;
+        assert_eq!(described(&bad[0].reason), "a = 01067, which is not a valid number in JSON");
+    }
+}
+
+#[test]
 fn a_large_double_is_no_integer() {
     for (values, kind) in [
         (["4.323009524508719e+16", "1.5"], DataType::Float64),
