@@ -56,8 +56,8 @@ impl BatchSize {
         match &mut self.state {
             State::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
-                let asking = limits(admin, topic.clone(), brokers(&producer.network.view(), topic));
-                self.state = State::Asking(producer.network.connector().runtime.spawn(asking));
+                let ask = |brokers| producer.network.connector().runtime.spawn(limits(admin, topic.clone(), brokers));
+                self.state = brokers(&producer.network.view(), topic).map(ask).map_or(State::Settled, State::Asking);
             }
             State::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
@@ -79,10 +79,10 @@ impl Drop for BatchSize {
     }
 }
 
-/// Returns the running brokers that lead a partition of a topic, or may come to.
-fn brokers(view: &ClusterView, topic: &str) -> BTreeSet<NodeId> {
-    let partitions = view.topics.get(topic).into_iter().flat_map(|topic| &topic.partitions);
-    partitions.flat_map(|partition| &partition.replicas).copied().filter(|id| view.brokers.contains_key(id)).collect()
+/// Returns the brokers that lead a partition of a topic, or may come to; `None` if one is down, and cannot be asked.
+fn brokers(view: &ClusterView, topic: &str) -> Option<BTreeSet<NodeId>> {
+    let replicas = view.topics.get(topic)?.partitions.iter().flat_map(|partition| &partition.replicas);
+    replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }
 
 /// Returns `None` if any of the configs cannot be read.
