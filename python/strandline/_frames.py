@@ -19,6 +19,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from strandline._names import check_names
 from strandline._optional import needs
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ def exported(
             _check_key_cells([row.get(name) for row in data], name)
     else:
         table, json_columns = _of_frame(data, whole, timestamp, keys, is_json)
+    check_names(table, {*keys, *values} if values else None)
     if is_json:
         return table, json_columns
     for name in json_columns:

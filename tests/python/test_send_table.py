@@ -255,6 +255,43 @@ def test_the_batches_of_a_large_table_fit_the_requests_that_its_broker_takes(ack
                 assert [message.value for message in itertools.islice(consumer, len(values))] == values
 
 
+def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        topic = cluster.create_topic("large", partitions=1, replication_factor=3)
+        leader = cluster.brokers[cluster.wait_leader("large")]
+        cluster.brokers[(leader.id + 1) % 3].stop()
+        leader.record_requests()
+        with cluster.producer(buffer_memory=2 << 20, linger_ms=10_000) as producer:
+            assert not producer.send_table(topic.name, pa.table({"v": [b"x" * 1000] * 4_000}), value="v").failed
+        assert 0 < max(request.records or 0 for request in leader.requests() if request.api == "Produce") <= 16
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        list,
+        pd.DataFrame,
+        pl.DataFrame,
+        pa.Table.from_pylist,
+        pa.RecordBatch.from_pylist,
+        lambda rows: pa.Table.from_pylist(rows).to_reader(),
+    ],
+)
+@pytest.mark.parametrize("row", [{"a\0b": 1}, {"a": [{"a\0b": 1}]}])
+def test_a_name_is_not_cut_at_a_zero(
+    producer: sl.Producer, topic: sl.Topic, make: Callable[[Any], Any], row: dict[str, Any]
+) -> None:
+    if make is list and "a" in row:
+        producer.send_table(topic.name, [row])
+        assert [json.loads(value) for value in topic.to_pyarrow(value="utf8")["value"].to_pylist()] == [row]
+        return
+    with pytest.raises(ValueError, match=r"the name 'a\\x00b' has U\+0000"):
+        producer.send_table(topic.name, make([row]))
+    assert topic.record_count == 0
+    if make is not pl.DataFrame:
+        assert producer.send_table(topic.name, make([row | {"v": "x"}]), value="v").rows == 1
+
+
 @pytest.mark.parametrize("settings", [{"acks": 0, "batch_size": 50_000}, {"acks": 1}])
 def test_rows_that_compress_less_than_those_before_still_fit(settings: dict[str, Any]) -> None:
     values = [b"x" * 1000] * 12_000 + [random.Random(number).randbytes(1000) for number in range(3_000)]
