@@ -142,18 +142,20 @@ bench-micro: ## measure single modules; ONLY=log selects those with `log` in the
 MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
 # `pip` builds in less time, for wheels that are not published.
 PROFILE ?= release
+# dist/ may have files of earlier versions.
+newest = "$$(ls -t dist/$(1) | head -n 1)"
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
 wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, and for Windows, in dist/
 	$(WITH_RUST_FOR) x86_64-unknown-linux-gnu maturin build $(LOCKED) $(MANYLINUX) --target x86_64-unknown-linux-gnu
-	tests/wheels/try_pythons.sh dist/strandline-*_x86_64.whl
+	tests/wheels/try_pythons.sh $(call newest,strandline-*_x86_64.whl)
 	$(WITH_RUST_FOR) $(ARM) maturin build $(LOCKED) $(MANYLINUX) --target $(ARM)
-	tests/wheels/try_arm.sh dist/strandline-*_aarch64.whl
+	tests/wheels/try_arm.sh $(call newest,strandline-*_aarch64.whl)
 	$(MAKE) --no-print-directory wheel-windows
 
 wheel-windows: $(BUILDER) wine notices ## build the wheel for Windows with MinGW in dist/, and try it under Wine
 	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) --profile $(PROFILE) --target $(MINGW) --out dist
-	PYTHON=$(BIN)/python tests/wheels/try_windows.sh "$$(ls -t dist/strandline-*-win_amd64.whl | head -n 1)"
+	PYTHON=$(BIN)/python tests/wheels/try_windows.sh $(call newest,strandline-*-win_amd64.whl)
 
 WINE := wine wine64 gcc-mingw-w64-x86-64-win32
 
@@ -170,11 +172,11 @@ TRY := $(PYTHON) tests/wheels/try_installed.py
 
 wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
 	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
-	$(TRY) "$$(ls -t dist/*.whl | head -n 1)"
+	$(TRY) $(call newest,*.whl)
 
 sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
 	$(BIN)/maturin sdist --out dist
-	$(TRY) dist/strandline-[0-9]*.tar.gz
+	$(TRY) $(call newest,strandline-[0-9]*.tar.gz)
 
 binary: notices ## pack the plain binary for this system in dist/
 	cargo build --locked --profile $(PROFILE) --bin strandline
@@ -271,7 +273,7 @@ pictures: $(TOOLS) $(DEMO) chromium ## take the pictures of the console in docs/
 	PYTHONPATH=tests/peers $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created
-	rm -rf $(VENV) .peers dist $(CARGO_TARGET_DIR)
+	rm -rf $(VENV) .peers dist LICENSE-THIRD-PARTY $(CARGO_TARGET_DIR)
 
 # What builds the wheel, and the tools of the tests, in the versions from pyproject.toml.
 $(BUILDER): pyproject.toml

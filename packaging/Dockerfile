@@ -5,7 +5,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release --bin strandline
+RUN cargo build --locked --release --bin strandline && make notices
 
 FROM debian:bookworm-slim
 RUN apt-get update \
@@ -14,6 +14,7 @@ RUN apt-get update \
     && useradd --uid 1000 --no-create-home strandline \
     && install -d -o strandline /var/lib/kafka/data
 COPY --from=build /source/target/release/strandline /usr/local/bin/
+COPY --from=build /source/LICENSE* /usr/share/doc/strandline/
 USER 1000
 # KAFKA_LOG_DIRS overrides it.
 ENV KAFKA_LOG_DIR=/var/lib/kafka/data

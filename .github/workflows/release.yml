@@ -105,6 +105,9 @@ jobs:
           merge-multiple: true
           path: binaries
       - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          # So that the job can be run again if its last step has failed.
+          skip-existing: true
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes binaries/*
         env:
           GH_TOKEN: ${{ github.token }}
