@@ -52,8 +52,10 @@ async fn a_slow_disk_is_no_reason_for_an_election_unless_it_hangs() {
     soon(make(&quorum.nodes[&next], "ebb")).await.unwrap();
     let mut known = quorum.nodes[&leader].leader();
     soon(known.wait_for(|known| !known.is_us)).await.unwrap();
-    let leads_again = tokio::time::timeout(Duration::from_secs(10), known.wait_for(|known| known.is_us)).await.is_ok();
-    assert!(!leads_again, "the voters respond to it, but its disk still hangs");
+    tokio::select! {
+        _ = known.wait_for(|known| known.is_us) => panic!("it leads again, although its disk still hangs"),
+        () = SystemClock::shared().sleep(Duration::from_secs(10)) => {}
+    }
     proposal.abort();
     quorum.kill(leader).await;
     quorum.stop().await;
