@@ -288,3 +288,14 @@ def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
     )
     passing = pipeline(cluster, same, inputs=INFERRED, window=None)
     assert passing.apply({"events": table}, frame="pyarrow").equals(table)
+
+
+@pytest.mark.parametrize(("api", "topic"), [("DescribeConfigs", None), ("Metadata", "copy-state")])
+def test_a_first_run_waits_until_its_new_topic_is_known(cluster: sl.Cluster, api: str, topic: str | None) -> None:
+    put(cluster, {"n": 1})
+    with sl.connect(cluster.bootstrap_servers) as client:
+        copy = client.pipeline("copy", "SELECT n FROM events", inputs={"events": "in"}, output="out")
+        fault = cluster.brokers[0].fail_requests(api, error="UNKNOWN_TOPIC_OR_PARTITION", topic=topic, times=4)
+        copy.run(until="latest")
+        assert fault.remaining == 0
+    assert cluster.topic("out").to_pyarrow(value="json")["n"].to_pylist() == [1]

@@ -13,7 +13,7 @@ import json
 import math
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import pyarrow as pa
 
@@ -28,11 +28,15 @@ if TYPE_CHECKING:
 
     from strandline._pipelines.specs import Spec
 
+_T = TypeVar("_T")
+
 FORMAT = 1
 # How often to look whether the markers of a transaction are written, in seconds.
 MARKERS = 0.002
 # The longest wait for them at the end of a run, in seconds.
 SETTLING = 10.0
+# The longest wait until a broker knows a new topic, in seconds.
+SPREADING = 10.0
 # The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
 LARGE = 128 << 10
 # Small segments, because only closed ones are compacted.
@@ -125,10 +129,19 @@ class Store:
     def _check_state_topic(self) -> None:
         """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
         with suppress(errors.TopicAuthorizationFailedError):
-            policy = self.client.topic(self.spec.state_topic).configs()["cleanup.policy"].value
+            policy = self._once_known(self.client.topic(self.spec.state_topic).configs)["cleanup.policy"].value
             if policy != "compact":
                 sentence = f"cleanup.policy of topic {self.spec.state_topic} is {policy}: it must be compact"
                 raise PipelineError(f"{sentence}, because pipeline {self.spec.name!r} keeps its state there")
+
+    def _once_known(self, ask: Callable[[], _T]) -> _T:
+        """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
+        deadline = time.monotonic() + SPREADING
+        while time.monotonic() < deadline:
+            with suppress(errors.UnknownTopicOrPartitionError):
+                return ask()
+            self.pause(0.05)
+        return ask()
 
     def close(self) -> None:
         """Close its clients."""
@@ -144,6 +157,7 @@ class Store:
                 factor = max(self.client.topic(it.topic).replication_factor for it in self.spec.rows.values())
                 with suppress(errors.TopicAlreadyExistsError):
                     self.client.create_topic(topic, replication_factor=factor if factor > 1 else None, **options)
+                self._once_known(lambda: self.client.topic(topic).partitions)
             self._topics.add(topic)
 
     def settled(self, topic: str, deadline: float = math.inf) -> None:
