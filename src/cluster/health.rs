@@ -23,14 +23,14 @@ pub(super) struct Conditions {
 
 impl Conditions {
     /// Returns whether both brokers run, and requests and responses pass between them.
-    fn connect(&self, one: NodeId, other: NodeId) -> bool {
+    fn are_connected(&self, one: NodeId, other: NodeId) -> bool {
         let is_cut = self.links.is_cut(one, other) || self.links.is_cut(other, one);
         !is_cut && self.running.contains(&one) && self.running.contains(&other)
     }
 
     /// Returns whether other brokers run, and this one reaches none of them.
-    fn isolate(&self, id: NodeId) -> bool {
-        self.running.len() > 1 && !self.running.iter().any(|other| *other != id && self.connect(id, *other))
+    fn is_isolated(&self, id: NodeId) -> bool {
+        self.running.len() > 1 && !self.running.iter().any(|other| *other != id && self.are_connected(id, *other))
     }
 }
 
@@ -72,7 +72,10 @@ pub(super) fn leader(image: &Image, topic: &str, partition: i32, not_in: &BTreeS
 pub(super) fn in_sync(image: &Image, topic: &str, conditions: &Conditions) -> Option<()> {
     let mut partitions = image.topic(topic)?.partitions.iter();
     let is_in_sync = partitions.all(|partition| {
-        partition.replicas.iter().all(|id| partition.isr.contains(id) && conditions.connect(*id, partition.leader))
+        partition
+            .replicas
+            .iter()
+            .all(|id| partition.isr.contains(id) && conditions.are_connected(*id, partition.leader))
     });
     is_in_sync.then_some(())
 }
@@ -98,7 +101,7 @@ fn problem(image: &Image, conditions: &Conditions) -> Option<String> {
         if !image.broker(*id).is_some_and(|broker| broker.is_active()) {
             return Some(format!("broker {id} is fenced"));
         }
-        if conditions.isolate(*id) {
+        if conditions.is_isolated(*id) {
             return Some(format!("broker {id} is cut off from the others"));
         }
     }
@@ -111,7 +114,7 @@ fn problem(image: &Image, conditions: &Conditions) -> Option<String> {
             if !running.contains(&partition.leader) {
                 return Some(format!("{name} is led by {}, which does not run", partition.leader));
             }
-            let follows = |id: &NodeId| partition.isr.contains(id) && conditions.connect(*id, partition.leader);
+            let follows = |id: &NodeId| partition.isr.contains(id) && conditions.are_connected(*id, partition.leader);
             let missing = partition.replicas.iter().find(|id| running.contains(id) && !follows(id));
             missing.map(|id| format!("broker {id} is not in sync with {name}"))
         })

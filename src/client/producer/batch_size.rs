@@ -24,9 +24,9 @@ const MANY_BATCHES: usize = 64;
 /// Larger batches gain little.
 const LARGEST: usize = 256 << 10;
 /// The configs of a topic that limit a batch.
-const OF_BATCH: &[&str] = &["max.message.bytes", "segment.bytes"];
+const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 /// The configs of a broker that limit a request.
-const OF_REQUEST: &[&str] = &["socket.request.max.bytes"];
+const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
 
 /// See the module.
 pub(super) struct BatchSize {
@@ -87,8 +87,9 @@ fn brokers(view: &ClusterView, topic: &str) -> Option<BTreeSet<NodeId>> {
 
 /// Returns `None` if any of the configs cannot be read.
 async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<Limits> {
-    let requests = brokers.into_iter().map(|id| least(&admin, Resource::Broker(Some(id)), OF_REQUEST));
-    let (batch, requests) = join(least(&admin, Resource::Topic(topic.to_string()), OF_BATCH), join_all(requests)).await;
+    let requests = brokers.into_iter().map(|id| least(&admin, Resource::Broker(Some(id)), REQUEST_LIMITS));
+    let (batch, requests) =
+        join(least(&admin, Resource::Topic(topic.to_string()), BATCH_LIMITS), join_all(requests)).await;
     // `None` is less than any number.
     Some(Limits { batch: batch?, request: requests.into_iter().min()?? })
 }
@@ -105,8 +106,8 @@ async fn least(admin: &Admin, resource: Resource, names: &[&str]) -> Option<usiz
 /// not open.
 fn grown(config: &ProducerConfig, limits: &Limits, partitions: usize) -> usize {
     // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
-    let takes_any = limits.request / 2 >= config.max_request_size;
-    let of_request = limits.request / if takes_any { 1 } else { partitions.max(1) };
+    let any_request_fits = limits.request / 2 >= config.max_request_size;
+    let of_request = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
     let shares = [limits.batch, of_request, config.max_request_size, config.buffer_memory / partitions.max(1)];
     shares.into_iter().fold(LARGEST, |size, share| size.min(share / 4)).max(config.batch_size)
 }
