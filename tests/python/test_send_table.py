@@ -269,7 +269,6 @@ def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
 @pytest.mark.parametrize(
     "make",
     [
-        list,
         pd.DataFrame,
         pl.DataFrame,
         pa.Table.from_pylist,
@@ -281,15 +280,21 @@ def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
 def test_a_name_is_not_cut_at_a_zero(
     producer: sl.Producer, topic: sl.Topic, make: Callable[[Any], Any], row: dict[str, Any]
 ) -> None:
-    if make is list and "a" in row:
-        producer.send_table(topic.name, [row])
-        assert [json.loads(value) for value in topic.to_pyarrow(value="utf8")["value"].to_pylist()] == [row]
-        return
     with pytest.raises(ValueError, match=r"the name 'a\\x00b' has U\+0000"):
         producer.send_table(topic.name, make([row]))
     assert topic.record_count == 0
     if make is not pl.DataFrame:
         assert producer.send_table(topic.name, make([row | {"v": "x"}]), value="v").rows == 1
+
+
+def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topic: sl.Topic) -> None:
+    with pytest.raises(ValueError, match=r"the name 'a\\x00b' has U\+0000"):
+        producer.send_table(topic.name, [{"a\0b": 1}])
+    assert topic.record_count == 0
+    nested = {"a": [{"a\0b": 1}]}
+    producer.send_table(topic.name, [nested])
+    assert [json.loads(value) for value in topic.to_pyarrow(value="utf8")["value"].to_pylist()] == [nested]
+    assert producer.send_table(topic.name, [{"a\0b": 1, "v": "x"}], value="v").rows == 1
 
 
 @pytest.mark.parametrize("settings", [{"acks": 0, "batch_size": 50_000}, {"acks": 1}])
