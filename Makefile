@@ -270,7 +270,7 @@ notebooks: $(TOOLS) $(DEMO) ## run the notebooks, and store the output of their 
 	$(BIN)/python tests/python/write_notebooks.py
 
 pictures: $(TOOLS) $(DEMO) chromium ## take the pictures of the console in docs/pictures
-	PYTHONPATH=tests/peers $(BIN)/python tests/python/write_pictures.py
+	PYTHONPATH=tests $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created
 	rm -rf $(VENV) .peers dist LICENSE-THIRD-PARTY $(CARGO_TARGET_DIR)
@@ -321,4 +321,4 @@ $(JARS): tests/peers/pom.xml
 
 # Halves the time in which a JVM starts. The tests start some fifty.
 $(CLASSES): $(JARS)
-	PYTHONPATH=tests/peers $(PYTHON) -m support.classes
+	PYTHONPATH=tests $(PYTHON) -m support.classes

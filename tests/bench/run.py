@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests" / "peers"))
+sys.path.insert(0, str(ROOT / "tests"))
 
 from cluster import cluster  # noqa: E402
 from measures import FULL, MEASURES, QUICK, Figures, Start  # noqa: E402

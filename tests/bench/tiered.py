@@ -23,7 +23,7 @@ from pathlib import Path
 
 import strandline as sl
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from process import busy_seconds, cpu_seconds, touch_memory
 
 from support.brokers import Broker, java_command, start_strandline

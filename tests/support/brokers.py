@@ -14,7 +14,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from . import ROOT
+
 JAVA = ROOT / "tests" / "peers" / "java"
 JARS = ROOT / ".peers" / "lib"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))

@@ -1,1 +1,0 @@
-"""Support for the side-by-side scenarios: the brokers, the tools, and the comparison of transcripts."""
