@@ -4,13 +4,13 @@ import base64
 import itertools
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import strandline as sl
 from strandline.demo import Flight, flights, source
+from support import ROOT
 from support.browser import Page, start_browser
 
-PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
+PICTURES = ROOT / "docs" / "pictures"
 #: The number of flights in the topic at first, and of those that a group reads between two points of its chart.
 FLIGHTS = 5_000
 STEP = 1_000

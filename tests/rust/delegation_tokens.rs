@@ -1,7 +1,7 @@
 //! Delegation tokens on a broker: who may manage them, and what is left after a restart.
 //!
 //! The rules of a token's life are tested beside `metadata/plan/delegation_tokens.rs`, and logins in
-//! `tests/python/test_delegation_tokens.py`.
+//! `tests/python/security/test_delegation_tokens.py`.
 
 use strandline::common::principal::Principal;
 use strandline::log::fs::memory::MemoryFs;

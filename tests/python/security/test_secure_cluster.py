@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 import strandline as sl
+from support import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs" / "clusters.md"
+PAGE = ROOT / "docs" / "clusters.md"
 BINARY = Path(os.environ.get("STRANDLINE_BIN", "strandline"))
 
 

@@ -4,7 +4,6 @@ import json
 import re
 import struct
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pandas as pd
@@ -12,8 +11,8 @@ import pytest
 
 import strandline as sl
 from strandline.testing import KafkaTopic
+from support import ROOT
 
-ROOT = Path(__file__).parents[2]
 NewTopic = Callable[..., sl.Topic]
 
 

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 import strandline as sl
+from support import ROOT
 
-RELEASED = Path(__file__).parent.parent / "released"
+RELEASED = ROOT / "tests" / "released"
 EXPECTED = {folder.name: json.loads((folder / "expected.json").read_text()) for folder in RELEASED.iterdir()}
 
 

@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 
 import strandline as sl
+from support import ROOT
 from support.backups import run, segments, settings, tier, work
 
-RELEASED = Path(__file__).parent.parent / "released" / "format-1-tiered"
+RELEASED = ROOT / "tests" / "released" / "format-1-tiered"
 EXPECTED = json.loads((RELEASED / "expected.json").read_text())
 
 

@@ -1,15 +1,15 @@
 """`docs/reference.md` has the docstrings of the package.
 
-python tests/python/test_reference.py     writes it
+PYTHONPATH=tests python tests/python/docs/test_reference.py     writes it
 """
 
 import ast
 import re
 from collections.abc import Iterator
 from copy import deepcopy
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from support import ROOT
+
 PACKAGE = ROOT / "python" / "strandline"
 PAGE = ROOT / "docs" / "reference.md"
 # The modules with public classes, and the classes that a user begins with. The others follow in their order.
@@ -159,7 +159,7 @@ def page() -> str:
 def test_the_reference_has_the_docstrings_of_the_package() -> None:
     text = page()
     assert "### `Producer.send(topic, value=None" in text
-    assert PAGE.read_text() == text, "python tests/python/test_reference.py writes docs/reference.md"
+    assert PAGE.read_text() == text, "write it: PYTHONPATH=tests python tests/python/docs/test_reference.py"
 
 
 if __name__ == "__main__":

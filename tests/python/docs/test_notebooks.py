@@ -17,8 +17,9 @@ import pytest
 from kafka.partitioner import murmur2
 
 from strandline import demo
+from support import ROOT
 
-NOTEBOOKS = sorted((Path(__file__).parents[2] / "notebooks").glob("*.ipynb"))
+NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 RUNNER = Path(__file__).with_name("notebook.py")
 
 

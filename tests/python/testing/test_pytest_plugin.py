@@ -4,7 +4,6 @@ import asyncio
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
@@ -14,6 +13,7 @@ from kafka import KafkaConsumer, KafkaProducer
 import strandline as sl
 from strandline.testing import KafkaTopic, TopicFactory
 from strandline.types import Acl
+from support import ROOT
 
 pytest_plugins = ["pytester"]
 
@@ -435,7 +435,7 @@ def test_pytest_lists_the_fixtures() -> None:
 
 
 def test_the_examples_of_the_docs_run(pytester: pytest.Pytester) -> None:
-    section = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
+    section = (ROOT / "docs" / "testing.md").read_text()
     python = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     [toml] = re.findall(r"```toml\n(.*?)```", section, re.DOTALL)
     # The example ends with a marker, which needs a test function.

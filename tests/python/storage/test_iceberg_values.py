@@ -18,11 +18,12 @@ from pyiceberg.exceptions import NoSuchTableError
 from pyiceberg.table import Table
 
 import strandline as sl
+from support import ROOT
 from support.duckdb_iceberg import duckdb
 from support.random_json import plain, random_object
 from support.schemas import OWN_COLUMNS, Subject, logical, record, seeds
 
-RELEASED = Path(__file__).parent.parent / "released" / "format-1"
+RELEASED = ROOT / "tests" / "released" / "format-1"
 OFFSETS = "strandline.next-offsets"
 New = Callable[..., Subject]
 

@@ -14,8 +14,9 @@ from typing import Any
 import yaml
 
 import strandline as sl
+from support import ROOT
 
-PACKAGING = Path(__file__).parents[2] / "packaging"
+PACKAGING = ROOT / "packaging"
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 # What compose files for one node of `apache/kafka` usually have, and what Kubernetes adds.
 USUAL = {

@@ -15,6 +15,7 @@ import pytest
 
 import strandline as sl
 from strandline.types import Acl, DelegationToken
+from support import ROOT
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -162,7 +163,7 @@ def test_the_same_calls_can_be_awaited(secure: sl.Cluster) -> None:
 
 
 def test_the_documented_commands_run(secure: sl.Cluster, tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
+    page = (ROOT / "docs" / "security.md").read_text()
     commands = re.findall(r"^\$ strandline (tokens .*)$", page, re.MULTILINE)
     assert [command.split()[1] for command in commands] == ["create", "list", "renew", "expire"]
     config = secure.client_config("alice", style="java")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import strandline as sl
+from support import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 
 

@@ -14,9 +14,10 @@ import pytest
 import shop
 import strandline as sl
 from strandline.explore import ExplorationError, Run, explore, replay
+from support import ROOT
 
 pytest_plugins = ["pytester"]
-PAGE = Path(__file__).parents[2] / "docs" / "crash-points.md"
+PAGE = ROOT / "docs" / "crash-points.md"
 # A loaded machine must not make a run stuck.
 PATIENT = {"seed": shop.three_orders, "timeout": 60}
 

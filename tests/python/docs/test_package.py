@@ -13,8 +13,9 @@ from types import ModuleType
 import pytest
 
 import strandline
+from support import ROOT
 
-PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
+PYPROJECT = ROOT / "pyproject.toml"
 
 
 def modules() -> list[ModuleType]:

@@ -1,6 +1,6 @@
 """Editors show the same text as `help()`: the stub has the docstrings of the extension module.
 
-python tests/python/test_stub.py     copies them into python/strandline/_strandline.pyi
+PYTHONPATH=tests python tests/python/docs/test_stub.py     copies them into python/strandline/_strandline.pyi
 """
 
 import ast
@@ -8,11 +8,11 @@ import inspect
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 from strandline import _strandline
+from support import ROOT
 
-STUB = Path(__file__).parents[2] / "python" / "strandline" / "_strandline.pyi"
+STUB = ROOT / "python" / "strandline" / "_strandline.pyi"
 Documented = ast.ClassDef | ast.FunctionDef
 
 
@@ -74,7 +74,7 @@ def test_the_stub_has_the_docstrings_of_the_extension_module() -> None:
     pairs = list(documented(ast.parse(STUB.read_text())))
     assert len(pairs) > 200
     missing = [node.name for node, doc in pairs if ast.get_docstring(node) != doc]
-    assert missing == [], "python tests/python/test_stub.py copies them"
+    assert missing == [], "PYTHONPATH=tests python tests/python/docs/test_stub.py copies them"
 
 
 if __name__ == "__main__":
