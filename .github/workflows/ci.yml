@@ -11,13 +11,17 @@ permissions:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    # As root on Debian, the Makefile installs kcat and Chromium by itself.
+    # `make setup` installs Debian's packages, and needs root.
     container: rust:1.95-bookworm
     timeout-minutes: 60
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
       - run: rustup component add clippy rustfmt
+      # The rolling upgrade builds the last release from the history.
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v4
         with:

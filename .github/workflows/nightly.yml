@@ -1,0 +1,41 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: soak
+            command: make setup soak
+          - name: fuzzers
+            command: make fuzz FUZZ_SECONDS=300
+          - name: optimized wheel
+            command: make test-python WHEEL=pip
+          - name: newest Python
+            command: >-
+              micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
+              make test-python PYTHON=.peers/python/bin/python
+          # The pinned tools of the tests need Python 3.11, so the oldest Python runs a shorter program.
+          - name: each Python from the oldest on
+            command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: ${{ matrix.command }}

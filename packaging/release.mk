@@ -1,0 +1,74 @@
+# The targets that build, try and check what is published. The Makefile at the root includes this file.
+
+.PHONY: wheels wheel-windows wheel sdist binary notices licenses advisories workflows macos windows
+
+CROSS := $(VENV)/.cross
+ARM := aarch64-unknown-linux-gnu
+APPLE := aarch64-apple-darwin
+MSVC := x86_64-pc-windows-msvc
+MINGW := x86_64-pc-windows-gnu
+
+MANYLINUX = --profile $(PROFILE) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
+# `pip` builds in less time, for wheels that are not published.
+PROFILE ?= release
+# dist/ may have files of earlier versions.
+newest = "$$(ls -t dist/$(1) | head -n 1)"
+WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
+
+wheels: $(CROSS) notices ## build the wheels for Linux on x86-64 and ARM64 that work with glibc 2.17 and later, and for Windows, in dist/
+	$(WITH_RUST_FOR) x86_64-unknown-linux-gnu maturin build $(LOCKED) $(MANYLINUX) --target x86_64-unknown-linux-gnu
+	tests/wheels/try_pythons.sh $(call newest,strandline-*_x86_64.whl)
+	$(WITH_RUST_FOR) $(ARM) maturin build $(LOCKED) $(MANYLINUX) --target $(ARM)
+	tests/wheels/try_arm.sh $(call newest,strandline-*_aarch64.whl)
+	$(MAKE) --no-print-directory wheel-windows
+
+wheel-windows: $(BUILDER) notices ## build the wheel for Windows with MinGW in dist/, and try it under Wine
+	@command -v wine >/dev/null && command -v x86_64-w64-mingw32-gcc >/dev/null \
+	  || { echo "the wheel for Windows needs Wine and MinGW: on Debian, make setup WINE=1 installs them" >&2; exit 1; }
+	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) --profile $(PROFILE) --target $(MINGW) --out dist
+	PYTHON=$(BIN)/python tests/wheels/try_windows.sh $(call newest,strandline-*-win_amd64.whl)
+
+# The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
+HOST := $(shell rustc -vV | sed -n 's/^host: //p')
+PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux2014,$(if $(findstring musl,$(HOST)),--compatibility musllinux_1_2))
+TRY := $(PYTHON) tests/wheels/try_installed.py
+
+wheel: $(if $(findstring --zig,$(PORTABLE)),$(CROSS),$(BUILDER)) notices ## build the wheel for this system in dist/, and try it
+	PATH="$$PWD/$(BIN):$$PATH" maturin build --locked --profile $(PROFILE) $(PORTABLE) --interpreter $(BIN)/python$(EXE) --out dist
+	$(TRY) $(call newest,*.whl)
+
+sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip builds from them
+	$(BIN)/maturin sdist --out dist
+	$(TRY) $(call newest,strandline-[0-9]*.tar.gz)
+
+binary: notices ## pack the plain binary for this system in dist/
+	cargo build --locked --profile $(PROFILE) --bin strandline
+	$(CARGO_TARGET_DIR)/$(PROFILE)/strandline$(EXE) --version
+	mkdir -p dist
+	tar -czf dist/strandline-$(HOST).tar.gz LICENSE* -C $(CARGO_TARGET_DIR)/$(PROFILE) strandline$(EXE)
+
+notices: LICENSE-THIRD-PARTY ## collect the licence notices of the crates, which wheels then carry
+
+LICENSE-THIRD-PARTY: Cargo.lock packaging/notices.py
+	$(PYTHON) packaging/notices.py > $@
+
+CHECKERS := .peers/checkers/bin
+DENY := $(CHECKERS)/cargo-deny --locked --manifest-path src/python/Cargo.toml --exclude-dev check --config packaging/deny.toml
+
+licenses: $(CHECKERS) ## check the licences and the origins of the crates
+	$(DENY) licenses sources
+
+advisories: $(CHECKERS) ## check the crates against the RustSec database, which it fetches
+	$(DENY) advisories
+
+workflows: $(CHECKERS) ## check the workflows in .github
+	$(CHECKERS)/actionlint
+
+$(CHECKERS):
+	micromamba create -q -y -p $(dir $@) -c conda-forge actionlint cargo-deny
+
+macos: $(CROSS) ## check that all code compiles for macOS
+	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
+
+windows: ## check that all code compiles for Windows
+	$(WITH_RUST_FOR) $(MSVC) cargo check $(LOCKED) --workspace --target $(MSVC) --config tests/wheels/no_c.toml

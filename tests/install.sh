@@ -1,0 +1,107 @@
+#!/usr/bin/env bash
+# Installs what the targets of the Makefile need. Only `system` installs anything outside the checkout.
+#
+#   install.sh venv                  the virtual environment, with what builds a wheel
+#   install.sh wheel VENV OPTION...  a wheel that maturin builds with these options, with the extra `demo`
+#   install.sh released COMMIT FILE  the binary of an earlier commit
+#   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
+#   install.sh system [wine]         Debian's packages
+set -euo pipefail
+cd "$(dirname "$0")/.."
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+if [ "${OS:-}" = Windows_NT ]; then bin=.venv/Scripts; else bin=.venv/bin; fi
+
+has() { command -v "$1" >/dev/null; }
+
+venv() {
+  [ -x $bin/python ] || "${PYTHON:-python3}" -m venv .venv
+  $bin/python -m pip install -q 'pip>=25.1'
+  $bin/python -m pip install -q --group build
+}
+
+wheel() {
+  local venv=$1 wheels=$1/wheels
+  shift
+  [ -e "$venv/pyvenv.cfg" ] || $bin/python -m venv --without-pip "$venv"
+  rm -rf "$wheels"
+  # The wheel is installed at once, so compressing it would only take time.
+  $bin/maturin build "$@" --interpreter $bin/python --compression-method stored --out "$wheels"
+  local file=("$wheels"/*.whl)
+  $bin/python -m pip --python "$venv" install -q --force-reinstall --no-deps "$file"
+  $bin/python -m pip --python "$venv" install -q "$file[demo]"
+  rm -r "$wheels"
+}
+
+released() {
+  local commit=$1 file=$2
+  rm -rf "$file.src" && mkdir -p "$file.src"
+  git archive "$commit" | tar -x -m -C "$file.src"
+  # With a version of their own, its crates share the target folder and the compiled dependencies with those of this checkout.
+  sed -i "s/^version = \"\(.*\)\"/version = \"\1+$commit\"/" "$file.src/Cargo.toml"
+  (cd "$file.src" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --features test-util --bin strandline)
+  mv "$CARGO_TARGET_DIR/debug/strandline" "$file"
+  rm -r "$file.src"
+}
+
+# Installs a package of conda-forge in a folder, unless one of its programs is there or on the PATH.
+from_conda() {
+  local program=$1 folder=$2 package=$3
+  if has "$program" || [ -x "$folder/bin/$program" ] || [ -x "$folder/sbin/$program" ]; then return; fi
+  if has micromamba; then
+    micromamba create -q -y -p "$PWD/$folder" -c conda-forge "$package" >/dev/null
+  else
+    echo "peers: neither $program nor micromamba is installed, so the tests that need $program are skipped"
+  fi
+}
+
+kafka() {
+  if ! has java || ! has mvn; then
+    echo "peers: Java or Maven is not installed, so the tests that need Apache Kafka are skipped"
+    return
+  fi
+  if ! [ .peers/lib/.complete -nt tests/peers/pom.xml ]; then
+    mvn -q -B -f tests/peers/pom.xml dependency:copy-dependencies -DoutputDirectory="$PWD/.peers/lib"
+    touch .peers/lib/.complete
+  fi
+  # The archive of parsed classes halves the time in which a JVM starts.
+  [ "$CARGO_TARGET_DIR/peers.jsa" -nt .peers/lib/.complete ] || PYTHONPATH=tests $bin/python -m support.classes
+}
+
+peers() {
+  mkdir -p .peers
+  kafka
+  from_conda krb5kdc .venv/.krb5 krb5
+  from_conda weed .venv/.seaweedfs seaweedfs=4.18
+  from_conda go .peers/go go-nocgo
+  export PATH="$PATH:$PWD/.peers/go/bin"
+  if has go && ! CGO_ENABLED=0 go build -C tests/peers/go -o "$PWD/.peers/franz-go" .; then
+    echo "peers: franz-go needs Go 1.26 or later, so its tests are skipped"
+  fi
+}
+
+system() {
+  local packages=(kcat libsasl2-modules-gssapi-mit chromium chromium-driver) missing=()
+  has java || packages+=(default-jdk-headless)
+  has mvn || packages+=(maven)
+  [ "${1:-}" != wine ] || packages+=(wine wine64 gcc-mingw-w64-x86-64-win32)
+  if ! has apt-get; then
+    echo "setup: this system has no apt-get. Install what Debian calls ${packages[*]}" >&2
+    exit 1
+  fi
+  for package in "${packages[@]}"; do
+    [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
+  done
+  [ ${#missing[@]} -gt 0 ] || return 0
+  echo "setup: installing these system packages with apt-get: ${missing[*]}"
+  if [ "$(id -u)" != 0 ]; then
+    echo "setup: that needs root, so run it with sudo" >&2
+    exit 1
+  fi
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+case ${1:-} in
+  venv | wheel | released | peers | system) "$@" ;;
+  *) sed -n '2,8s/^# \?//p' tests/install.sh >&2 && exit 2 ;;
+esac
