@@ -1,5 +1,5 @@
-//! The `strandline` binary: hands its arguments to [`strandline::cli`].
+//! The `strandline` binary: hands its arguments to [`strandline_cli`].
 
 fn main() {
-    std::process::exit(strandline::cli::run(std::env::args_os()));
+    std::process::exit(strandline_cli::run(std::env::args_os()));
 }

@@ -7,12 +7,12 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use strandline_client::fetch::{FetchBatches, FetchedBatches};
-use strandline_client::network::{MetadataScope, Network};
-use strandline_client::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
+use strandline_network::fetch::{FetchBatches, FetchedBatches};
+use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
+use strandline_network::{MetadataScope, Network};
 use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 

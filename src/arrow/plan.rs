@@ -16,6 +16,7 @@
 use std::collections::{HashMap, HashSet};
 
 use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
+use futures_util::future::BoxFuture;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryClient;
 
@@ -213,41 +214,45 @@ impl TablePlan {
     ///
     /// # Errors
     /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
-    pub async fn with_schema(
+    pub fn with_schema<'a>(
         self,
         kind: SchemaType,
-        schema: &Schema,
-        registry: &RegistryClient,
-        source: &SharedSource,
-    ) -> Result<TablePlan, SendError> {
-        let topic = source.topic();
-        let (indexes, alone) = match &self.value {
-            Recipe::Column(index) => (vec![*index], true),
-            Recipe::Object(object) => (object.columns.clone(), false),
-            Recipe::Null | Recipe::Schema(_) => return Ok(self),
-        };
-        let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
-        for at in 0..fields.len() {
-            let Some(name) = name_in_value(&fields[at], &fields) else { continue };
-            // Only JSON allows a point in a name, so there the schema decides.
-            if kind != SchemaType::Json || write_json::has_unprefixed(registry, topic, name).await? {
-                fields[at] = fields[at].clone().with_name(name);
+        schema: &'a Schema,
+        registry: &'a RegistryClient,
+        source: &'a SharedSource,
+    ) -> BoxFuture<'a, Result<TablePlan, SendError>> {
+        Box::pin(async move {
+            let topic = source.topic();
+            let (indexes, alone) = match &self.value {
+                Recipe::Column(index) => (vec![*index], true),
+                Recipe::Object(object) => (object.columns.clone(), false),
+                Recipe::Null | Recipe::Schema(_) => return Ok(self),
+            };
+            let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
+            for at in 0..fields.len() {
+                let Some(name) = name_in_value(&fields[at], &fields) else { continue };
+                // Only JSON allows a point in a name, so there the schema decides.
+                if kind != SchemaType::Json || write_json::has_unprefixed(registry, topic, name).await? {
+                    fields[at] = fields[at].clone().with_name(name);
+                }
             }
-        }
-        let columns: Vec<(usize, &Field)> = indexes.into_iter().zip(&fields).collect();
-        let value = match kind {
-            SchemaType::Avro => Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?)),
-            SchemaType::Json => {
-                let json = json_recipe("value", &columns)?;
-                let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-                let framing = write_json::framing(registry, topic, &fields, alone).await?;
-                Recipe::Object(Box::new(json.with_schema(framing)))
-            }
-            SchemaType::Protobuf => {
-                Recipe::Schema(Box::new(ProtobufRecipe::register(registry, source, &columns).await?))
-            }
-        };
-        Ok(TablePlan { value, has_schema_id: true, ..self })
+            let columns: Vec<(usize, &Field)> = indexes.into_iter().zip(&fields).collect();
+            let value = match kind {
+                SchemaType::Avro => {
+                    Recipe::Schema(Box::new(AvroRecipe::register(registry, topic, &columns, alone).await?))
+                }
+                SchemaType::Json => {
+                    let json = json_recipe("value", &columns)?;
+                    let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
+                    let framing = write_json::framing(registry, topic, &fields, alone).await?;
+                    Recipe::Object(Box::new(json.with_schema(framing)))
+                }
+                SchemaType::Protobuf => {
+                    Recipe::Schema(Box::new(ProtobufRecipe::register(registry, source, &columns).await?))
+                }
+            };
+            Ok(TablePlan { value, has_schema_id: true, ..self })
+        })
     }
 
     /// Returns the partition of all records, if there is only one.

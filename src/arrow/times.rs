@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_log::append::DECOMPRESSED_LIMIT;
+use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_record::{Batch, BatchError, TimestampType, batches};
 
 use super::ScanError;

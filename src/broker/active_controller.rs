@@ -38,7 +38,7 @@ use super::peers::other_brokers::OtherBrokers;
 use super::peers::probe;
 
 /// How many leaders change at once at most, as in Apache Kafka, because clients must learn of each change.
-const MOST_ELECTED_AT_ONCE: usize = 1_000;
+const MAX_ELECTED_AT_ONCE: usize = 1_000;
 
 /// How long the controller waits before it tries again to fence a broker.
 const FENCING_REST: Duration = Duration::from_millis(100);
@@ -136,7 +136,7 @@ impl ActiveController {
                 let own = own.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
                 own.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
             };
-            let records = plan::elect_unclean(image, allows, MOST_ELECTED_AT_ONCE);
+            let records = plan::elect_unclean(image, allows, MAX_ELECTED_AT_ONCE);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
@@ -146,7 +146,7 @@ impl ActiveController {
                     partitions = count,
                     "elected leaders that may lack records (unclean.leader.election.enable)"
                 );
-                count == MOST_ELECTED_AT_ONCE
+                count == MAX_ELECTED_AT_ONCE
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect replicas that are out of sync");
@@ -196,14 +196,14 @@ impl ActiveController {
     /// Moves leadership back to some preferred leaders. Returns whether there may be more.
     async fn prefer_leaders(&self) -> bool {
         let decide = |image: &Image| {
-            let records = plan::prefer_leaders(image, MOST_ELECTED_AT_ONCE);
+            let records = plan::prefer_leaders(image, MAX_ELECTED_AT_ONCE);
             Ok((records.len(), records))
         };
         match self.metadata.change(decide, false).await {
             Ok(0) => false,
             Ok(count) => {
                 tracing::info!(partitions = count, "elected preferred leaders");
-                count == MOST_ELECTED_AT_ONCE
+                count == MAX_ELECTED_AT_ONCE
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect preferred leaders");

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use strandline_common::metrics::connections::OpenConnection;
 use strandline_common::principal::Principal;
+use strandline_metrics::connections::OpenConnection;
 use strandline_protocol::{Frame, Str};
 use strandline_security::listener::Logins;
 use strandline_security::session::Session;

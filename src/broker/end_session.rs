@@ -1,6 +1,7 @@
 //! Ends the session of one member at once, for tests. The member leaves as if it had sent the request itself, so the
 //! group rebalances as after a timeout, and no clock has to move.
 
+use futures_util::future::BoxFuture;
 use strandline_coordinator::GroupShard;
 use strandline_coordinator::groups::classic::leave::{LeaveRequest, LeavingMember};
 use strandline_coordinator::groups::share::heartbeat::ShareHeartbeat;
@@ -16,10 +17,12 @@ const LEAVES: i32 = -1;
 impl Broker {
     /// Removes a member from its group if this broker is the coordinator, and releases the records that the member has
     /// locked here. Returns NONE, NOT_COORDINATOR, UNKNOWN_MEMBER_ID, or why the coordinator is not available.
-    pub async fn end_session(&self, group_id: &str, member_id: &str) -> ErrorCode {
-        let removed = remove(&self.coordinators.groups, group_id, member_id).await;
-        self.shares.release(group_id, member_id);
-        removed.err().unwrap_or(ErrorCode::NONE)
+    pub fn end_session<'a>(&'a self, group_id: &'a str, member_id: &'a str) -> BoxFuture<'a, ErrorCode> {
+        Box::pin(async move {
+            let removed = remove(&self.coordinators.groups, group_id, member_id).await;
+            self.shares.release(group_id, member_id);
+            removed.err().unwrap_or(ErrorCode::NONE)
+        })
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
@@ -101,16 +102,18 @@ impl Broker {
     /// # Errors
     /// The controller's refusal, or REQUEST_TIMED_OUT if no controller answers within
     /// `initial.broker.registration.timeout.ms`.
-    pub async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), Refusal> {
-        self.lifecycle.join(endpoints).await?;
-        // The image is now at least as new as this start's registration.
-        self.partitions.set_strays_aside().await;
-        self.metadata.joined();
-        // This also removes partitions that were moved away before this start.
-        self.metadata.published().await;
-        self.coordinators.load_all();
-        self.node.shutdown.spawn(self.lifecycle.clone().beat());
-        Ok(())
+    pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            self.lifecycle.join(endpoints).await?;
+            // The image is now at least as new as this start's registration.
+            self.partitions.set_strays_aside().await;
+            self.metadata.joined();
+            // This also removes partitions that were moved away before this start.
+            self.metadata.published().await;
+            self.coordinators.load_all();
+            self.node.shutdown.spawn(self.lifecycle.clone().beat());
+            Ok(())
+        })
     }
 }
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_common::metrics::Metrics;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{Values, broker as key};
 use strandline_log::fs::names::NameRules;
 use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use tokio::sync::watch;
 

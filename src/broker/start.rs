@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
-use strandline_common::metrics::Metrics;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, Values, broker as key, listener, rules};
@@ -19,6 +19,7 @@ use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{Handles, LogDir, StorageError};
 use strandline_metadata::plan;
+use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use strandline_replica::ReplicaManager;
 use strandline_security::{SetupError, nodes};
@@ -113,185 +114,192 @@ pub enum OpenError {
 impl Broker {
     /// Opens the data dir given by the properties, or creates it, and starts the periodic jobs. The broker is not part
     /// of its cluster before [`Broker::join`].
-    pub async fn open(options: BrokerOptions) -> Result<Arc<Broker>, OpenError> {
-        let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } = options;
-        let disk_failures = DiskFailures::default();
-        let file_system = disk_failures.watch(file_system);
-        let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
-        let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
-        rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
-        let wrong = |error: SetupError| OpenError::Unsupported(error.0);
-        let (to_controllers, to_brokers) = nodes::between(&properties).map_err(wrong)?;
-        if !has_started_before(&properties, &*file_system) {
-            nodes::check(&to_brokers).map_err(wrong)?;
-        }
-        let runtime = tokio::runtime::Handle::current();
-        let connector =
-            Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
-        let node_id = rules::node_id(&properties);
-        let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
-        let opening = {
-            let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
-            let opening = Opening {
-                node_id,
-                cluster_id,
-                alone,
-                may_vote: listener::has_role(&properties, "controller")
-                    || options.voters.iter().any(|voter| voter.id == node_id),
-                itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
-                now: clock.now(),
+    pub fn open(options: BrokerOptions) -> BoxFuture<'static, Result<Arc<Broker>, OpenError>> {
+        Box::pin(async move {
+            let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
+                options;
+            let disk_failures = DiskFailures::default();
+            let file_system = disk_failures.watch(file_system);
+            let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
+            let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
+            rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
+            let wrong = |error: SetupError| OpenError::Unsupported(error.0);
+            let (to_controllers, to_brokers) = nodes::between(&properties).map_err(wrong)?;
+            if !has_started_before(&properties, &*file_system) {
+                nodes::check(&to_brokers).map_err(wrong)?;
+            }
+            let runtime = tokio::runtime::Handle::current();
+            let connector =
+                Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
+            let node_id = rules::node_id(&properties);
+            let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
+            let opening = {
+                let (dirs, cluster_id) = (rules::data_dirs(&properties), options.cluster_id);
+                let opening = Opening {
+                    node_id,
+                    cluster_id,
+                    alone,
+                    may_vote: listener::has_role(&properties, "controller")
+                        || options.voters.iter().any(|voter| voter.id == node_id),
+                    itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
+                    now: clock.now(),
+                };
+                blocking(move || opening.open_dir(&dirs, file_system))
             };
-            blocking(move || opening.open_dir(&dirs, file_system))
-        };
-        let (dir, meta) = opening.await?;
-        // A voter has the address that the other voters know. Its own listener may be bound to all addresses.
-        let configured = options.voters.iter().find(|voter| voter.id == node_id);
-        let configured = configured.map(|voter| (voter.host.clone(), voter.port));
-        let (host, port) = configured.or(options.controller_listener).unwrap_or_default();
-        let node = Voter { id: node_id, directory_id: meta.directory_id, host, port };
-        let others = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
-        // Their ids are not known yet, so each gets a different placeholder.
-        let unknown = (2..).zip(&servers).map(|(id, (host, port))| Voter {
-            id: -id,
-            host: host.clone(),
-            port: *port,
-            ..Default::default()
-        });
-        let others = others.chain(unknown).collect();
-        let quorum = ControllerOptions {
-            voters: match options.voters.is_empty() && servers.is_empty() {
-                true => vec![node.clone()],
-                false => options.voters,
-            },
-            node,
-            cluster_id: Some(meta.cluster_id.clone()),
-            bootstrap_servers: servers,
-            wants_vote: properties.get(key::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE),
-            connector: connector.clone(),
-            network: None,
-            clock: clock.clone(),
-            durable,
-            limits: SnapshotLimits {
-                bytes: u64::try_from(properties.get(key::METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS))
-                    .unwrap_or(u64::MAX),
-                interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
-            },
-            timing: QuorumTiming::of(&properties),
-        };
-        let inter_broker = listener::inter_broker(&properties).map_err(OpenError::Unsupported)?;
-        let min_isr = properties.get(key::MIN_INSYNC_REPLICAS);
-        let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
-        let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
-        super::metadata::configs::warn_of_refused(&refused);
-        let authorizer = Authorizer::of(&properties, &controller).map_err(OpenError::Unsupported)?;
-        let object_store = match options.object_store {
-            Some(store) => Some(store),
-            None => remote_store::open(&properties, &values).map_err(OpenError::Unsupported)?,
-        };
-        if let Some(tables) = options.tables {
-            (tables.check)(&properties).map_err(OpenError::Unsupported)?;
-        }
-        let node = Arc::new(Node {
-            id: node_id,
-            cluster_id: Str::from(meta.cluster_id),
-            directory_id: meta.directory_id,
-            name_rules: dir.name_rules(),
-            rack: values.get(key::BROKER_RACK).map(Str::from),
-            epoch: AtomicI64::new(-1),
-            endpoints: OnceLock::new(),
-            inter_broker,
-            properties,
-            values: watch::Sender::new(Arc::new(values)),
-            clock,
-            socket_clock,
-            metrics,
-            shutdown: Shutdown::new(),
-            tables: options.tables,
-        });
-        let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
-        let opening = {
-            let (clock, metrics) = (node.clock.clone(), node.metrics.clone());
-            blocking(move || {
-                let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
-                if !alone {
-                    replicas.find_short_logs();
-                    replicas.begin_deferring();
-                }
-                Ok(replicas)
-            })
-        };
-        let replicas = Arc::new(opening.await?);
-        let for_segments = object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
-        if for_segments.is_none() {
-            let fs = replicas.dir().handles().fs().as_ref();
-            metadata.read(|image| tiered::check_topics(image, fs, replicas.root())).map_err(OpenError::Unsupported)?;
-        }
-        let remote_segments = match for_segments {
-            Some(store) => {
-                let place = (replicas.dir().handles().fs().clone(), replicas.root().to_owned());
-                Some(Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, place)))
-            }
-            None => None,
-        };
-        let partitions =
-            Arc::new(Partitions { node: node.clone(), metadata: metadata.clone(), replicas, remote_segments });
-        let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
-        let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), connector_to_brokers));
-        let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
-        let access = Arc::new(Access::new(metadata.clone(), authorizer));
-        let handle =
-            BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
-        let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
-        let tables = tables.transpose().map_err(OpenError::Unsupported)?;
-        let broker = Arc::new_cyclic(|broker| {
-            let connection = ControllerConnection::new(connector, others);
-            let to_controller = Arc::new(ToController::new(broker.clone(), node.clone(), metadata.clone(), connection));
-            let telemetry = Arc::new(Telemetry::new(metadata.clone()));
-            let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
-            Broker {
-                schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
-                tables,
-                shares: SharePartitions::new(&partitions, &coordinators, &to_controller, &other_brokers),
-                coordinators,
-                fetch_sessions: FetchSessions::new(slots),
-                follower_sessions: FollowerSessions::new(slots),
-                access,
-                active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
-                lifecycle: Arc::new(Lifecycle::new(&partitions, to_controller.clone())),
+            let (dir, meta) = opening.await?;
+            // A voter has the address that the other voters know. Its own listener may be bound to all addresses.
+            let configured = options.voters.iter().find(|voter| voter.id == node_id);
+            let configured = configured.map(|voter| (voter.host.clone(), voter.port));
+            let (host, port) = configured.or(options.controller_listener).unwrap_or_default();
+            let node = Voter { id: node_id, directory_id: meta.directory_id, host, port };
+            let others = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
+            // Their ids are not known yet, so each gets a different placeholder.
+            let unknown = (2..).zip(&servers).map(|(id, (host, port))| Voter {
+                id: -id,
+                host: host.clone(),
+                port: *port,
+                ..Default::default()
+            });
+            let others = others.chain(unknown).collect();
+            let quorum = ControllerOptions {
+                voters: match options.voters.is_empty() && servers.is_empty() {
+                    true => vec![node.clone()],
+                    false => options.voters,
+                },
                 node,
-                metadata,
-                partitions,
-                to_controller,
-                other_brokers,
-                lags: tokio::sync::Mutex::default(),
-                disk_failures,
-                request_faults: RequestFaults::default(),
-                request_log: RequestLog::default(),
-                release: AdvertisedRelease::default(),
-                telemetry,
-                connections: AtomicU64::new(0),
+                cluster_id: Some(meta.cluster_id.clone()),
+                bootstrap_servers: servers,
+                wants_vote: properties.get(key::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE),
+                connector: connector.clone(),
+                network: None,
+                clock: clock.clone(),
+                durable,
+                limits: SnapshotLimits {
+                    bytes: u64::try_from(properties.get(key::METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS))
+                        .unwrap_or(u64::MAX),
+                    interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
+                },
+                timing: QuorumTiming::of(&properties),
+            };
+            let inter_broker = listener::inter_broker(&properties).map_err(OpenError::Unsupported)?;
+            let min_isr = properties.get(key::MIN_INSYNC_REPLICAS);
+            let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
+            let (values, refused) = controller.read(|image| plan::broker_values(image, &properties, node_id));
+            super::metadata::configs::warn_of_refused(&refused);
+            let authorizer = Authorizer::of(&properties, &controller).map_err(OpenError::Unsupported)?;
+            let object_store = match options.object_store {
+                Some(store) => Some(store),
+                None => remote_store::open(&properties, &values).map_err(OpenError::Unsupported)?,
+            };
+            if let Some(tables) = options.tables {
+                (tables.check)(&properties).map_err(OpenError::Unsupported)?;
             }
-        });
-        replication::start(&broker.partitions, &broker.to_controller, &broker.other_brokers);
-        let publisher = Publisher {
-            node: broker.node.clone(),
-            metadata: broker.metadata.clone(),
-            partitions: broker.partitions.clone(),
-            coordinators: broker.coordinators.clone(),
-            lifecycle: broker.lifecycle.clone(),
-            telemetry: broker.telemetry.clone(),
-            other_brokers: broker.other_brokers.clone(),
-            object_store,
-        };
-        broker.other_brokers.follow(&broker.node.values());
-        publisher.start();
-        active_controller::start(&broker.active_controller);
-        background::start(&broker.partitions);
-        tiered::start(&broker.partitions);
-        if let Some(tables) = &broker.tables {
-            tables.clone().start();
-        }
-        Ok(broker)
+            let node = Arc::new(Node {
+                id: node_id,
+                cluster_id: Str::from(meta.cluster_id),
+                directory_id: meta.directory_id,
+                name_rules: dir.name_rules(),
+                rack: values.get(key::BROKER_RACK).map(Str::from),
+                epoch: AtomicI64::new(-1),
+                endpoints: OnceLock::new(),
+                inter_broker,
+                properties,
+                values: watch::Sender::new(Arc::new(values)),
+                clock,
+                socket_clock,
+                metrics,
+                shutdown: Shutdown::new(),
+                tables: options.tables,
+            });
+            let metadata = Arc::new(ClusterMetadata::new(node.clone(), controller));
+            let opening = {
+                let (clock, metrics) = (node.clock.clone(), node.metrics.clone());
+                blocking(move || {
+                    let mut replicas = ReplicaManager::measured(dir, clock, metrics)?;
+                    if !alone {
+                        replicas.find_short_logs();
+                        replicas.begin_deferring();
+                    }
+                    Ok(replicas)
+                })
+            };
+            let replicas = Arc::new(opening.await?);
+            let for_segments =
+                object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
+            if for_segments.is_none() {
+                let fs = replicas.dir().handles().fs().as_ref();
+                metadata
+                    .read(|image| tiered::check_topics(image, fs, replicas.root()))
+                    .map_err(OpenError::Unsupported)?;
+            }
+            let remote_segments = match for_segments {
+                Some(store) => {
+                    let place = (replicas.dir().handles().fs().clone(), replicas.root().to_owned());
+                    Some(Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, place)))
+                }
+                None => None,
+            };
+            let partitions =
+                Arc::new(Partitions { node: node.clone(), metadata: metadata.clone(), replicas, remote_segments });
+            let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
+            let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), connector_to_brokers));
+            let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
+            let access = Arc::new(Access::new(metadata.clone(), authorizer));
+            let handle =
+                BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
+            let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
+            let tables = tables.transpose().map_err(OpenError::Unsupported)?;
+            let broker = Arc::new_cyclic(|broker| {
+                let connection = ControllerConnection::new(connector, others);
+                let to_controller =
+                    Arc::new(ToController::new(broker.clone(), node.clone(), metadata.clone(), connection));
+                let telemetry = Arc::new(Telemetry::new(metadata.clone()));
+                let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
+                Broker {
+                    schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
+                    tables,
+                    shares: SharePartitions::new(&partitions, &coordinators, &to_controller, &other_brokers),
+                    coordinators,
+                    fetch_sessions: FetchSessions::new(slots),
+                    follower_sessions: FollowerSessions::new(slots),
+                    access,
+                    active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
+                    lifecycle: Arc::new(Lifecycle::new(&partitions, to_controller.clone())),
+                    node,
+                    metadata,
+                    partitions,
+                    to_controller,
+                    other_brokers,
+                    lags: tokio::sync::Mutex::default(),
+                    disk_failures,
+                    request_faults: RequestFaults::default(),
+                    request_log: RequestLog::default(),
+                    release: AdvertisedRelease::default(),
+                    telemetry,
+                    connections: AtomicU64::new(0),
+                }
+            });
+            replication::start(&broker.partitions, &broker.to_controller, &broker.other_brokers);
+            let publisher = Publisher {
+                node: broker.node.clone(),
+                metadata: broker.metadata.clone(),
+                partitions: broker.partitions.clone(),
+                coordinators: broker.coordinators.clone(),
+                lifecycle: broker.lifecycle.clone(),
+                telemetry: broker.telemetry.clone(),
+                other_brokers: broker.other_brokers.clone(),
+                object_store,
+            };
+            broker.other_brokers.follow(&broker.node.values());
+            publisher.start();
+            active_controller::start(&broker.active_controller);
+            background::start(&broker.partitions);
+            tiered::start(&broker.partitions);
+            if let Some(tables) = &broker.tables {
+                tables.clone().start();
+            }
+            Ok(broker)
+        })
     }
 
     /// Ends all tasks and closes every log, so that the next start needs no recovery. With `hand_over`, other brokers
@@ -299,19 +307,21 @@ impl Broker {
     ///
     /// # Errors
     /// A log cannot be closed.
-    pub async fn stop(&self, hand_over: bool) -> Result<(), OpenError> {
-        if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
-            self.lifecycle.hand_over().await;
-        }
-        let deadline = self.node.socket_clock.monotonic() + CLOSING;
-        let tasks = self.node.socket_clock.monotonic() + ENDING_TASKS;
-        // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
-        let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
-        // The metadata closes first: a stop is only clean if this succeeds.
-        self.step("the quorum", deadline, self.metadata.controller.close()).await??;
-        let partitions = self.partitions.clone();
-        let closing = blocking(move || Ok(partitions.replicas.close(partitions.node.clock.now())?));
-        self.step("the logs", deadline, closing).await?
+    pub fn stop(&self, hand_over: bool) -> BoxFuture<'_, Result<(), OpenError>> {
+        Box::pin(async move {
+            if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
+                self.lifecycle.hand_over().await;
+            }
+            let deadline = self.node.socket_clock.monotonic() + CLOSING;
+            let tasks = self.node.socket_clock.monotonic() + ENDING_TASKS;
+            // Tasks that do not end are aborted when the future is dropped. The logs can be closed all the same.
+            let _ = self.step("running tasks", tasks, self.node.shutdown.finish()).await;
+            // The metadata closes first: a stop is only clean if this succeeds.
+            self.step("the quorum", deadline, self.metadata.controller.close()).await??;
+            let partitions = self.partitions.clone();
+            let closing = blocking(move || Ok(partitions.replicas.close(partitions.node.clock.now())?));
+            self.step("the logs", deadline, closing).await?
+        })
     }
 
     /// Waits for one step of a stop until `deadline`, and logs what it waits for if it takes long.
@@ -337,9 +347,11 @@ impl Broker {
     }
 
     /// Ends all tasks at once, and closes nothing.
-    pub async fn kill(&self) {
-        self.node.shutdown.abort().await;
-        self.metadata.controller.kill().await;
+    pub fn kill(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.node.shutdown.abort().await;
+            self.metadata.controller.kill().await;
+        })
     }
 }
 

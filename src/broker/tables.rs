@@ -9,11 +9,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Uuid};
-use strandline_common::metrics::samples::Samples;
 use strandline_common::principal::Principal;
 use strandline_config::Values;
 use strandline_connection::Connector;
 use strandline_metadata::Image;
+use strandline_metrics::samples::Samples;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::Operation;
 use strandline_replica::Partition;

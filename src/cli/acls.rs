@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_common::principal::Principal;
 use strandline_config::Scope;
 use strandline_protocol::acl::{
@@ -153,15 +153,7 @@ impl Create {
 impl Acls {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |connector| {
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            let mut output = Output::stdout();
-            let done = self.act(&admin, &mut output).await;
-            output.flush()?;
-            done
-        })
+        connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
     async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use strandline_client::admin::Admin;
-use strandline_client::admin::balance::{Load, MoveOptions, Progress, Report};
+use strandline_admin::Admin;
+use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
 use strandline_common::ids::NodeId;
 
 use super::Failure;

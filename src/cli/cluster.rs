@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use strandline_client::admin::Admin;
-use strandline_client::admin::cluster::DescribedBroker;
-use strandline_client::admin::configs::Resource;
-use strandline_client::admin::quorum::{Quorum, QuorumReplica};
-use strandline_client::admin::reassign::Reassignment;
-use strandline_client::metadata::{PartitionView, TopicView};
+use strandline_admin::Admin;
+use strandline_admin::cluster::DescribedBroker;
+use strandline_admin::configs::Resource;
+use strandline_admin::quorum::{Quorum, QuorumReplica};
+use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::Scope;
+use strandline_network::metadata::{PartitionView, TopicView};
 
 use super::Failure;
 use super::balance::{Balance, Drain};

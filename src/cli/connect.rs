@@ -5,17 +5,19 @@ use std::future::Future;
 use std::path::PathBuf;
 
 use clap::Args;
+use strandline_admin::Admin;
 use strandline_client::Connector;
-use strandline_client::notices::Notices;
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;
 use strandline_config::adopt::{Adopted, Origin, adopt, is_for_registry};
 use strandline_config::{Scope, Values, find, properties};
+use strandline_network::notices::Notices;
 use strandline_registry::client::settings::Settings;
 use strandline_security::{Secret, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::Failure;
+use super::output::Output;
 
 /// The options for the connection to a cluster.
 #[derive(Debug, Args)]
@@ -114,6 +116,22 @@ pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>
 fn runtime() -> std::io::Result<Runtime> {
     Notices::show(|sentence| eprintln!("strandline: {sentence}"));
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
+}
+
+/// Runs a command that manages a cluster, and flushes its output even if it fails.
+pub(super) fn run_admin(
+    values: &Values,
+    command: impl AsyncFnOnce(&Admin, &mut Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    run(async |connector| {
+        let admin = Admin::new(connector, values)?;
+        // An unreachable cluster is reported at once, not after default.api.timeout.ms.
+        admin.network().any().await?;
+        let mut output = Output::stdout();
+        let done = command(&admin, &mut output).await;
+        output.flush()?;
+        done
+    })
 }
 
 /// Runs a command that connects to a cluster, on a runtime that ends with it.

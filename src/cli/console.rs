@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use clap::Args;
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_config::Scope;
 use strandline_console::{self as console, Options};
 use strandline_registry::client::RegistryClient;

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use strandline_client::network::MetadataScope;
-use strandline_client::offsets::{EARLIEST, LATEST};
 use strandline_client::{ClientError, Connector};
+use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::Scope;
+use strandline_network::MetadataScope;
+use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::record_format::{Format, Message};
-use strandline_common::datetime;
 
 /// The largest number of records per poll: enough that they are written in large pieces.
 const MOST: usize = 20_000;

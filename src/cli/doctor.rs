@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::json;
-use strandline_client::config::NetworkConfig;
-use strandline_client::doctor::{Question, Report, examine};
+use strandline_admin::doctor::{Question, Report, examine};
 use strandline_config::Scope;
+use strandline_network::config::NetworkConfig;
 
 use super::Failure;
 use super::connect::{self, Connect};

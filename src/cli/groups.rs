@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use strandline_client::admin::Admin;
-use strandline_client::admin::groups::GroupDescription;
-use strandline_client::admin::record_counts::OffsetRange;
-use strandline_client::admin::share_groups::{GroupOffsets, Jobs};
+use strandline_admin::Admin;
+use strandline_admin::groups::GroupDescription;
+use strandline_admin::record_counts::OffsetRange;
+use strandline_admin::share_groups::{GroupOffsets, Jobs};
 use strandline_client::consumer::Consumer;
-use strandline_client::network::MetadataScope;
-use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
+use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::Scope;
+use strandline_network::MetadataScope;
+use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::Failure;
 use super::connect::{self, Connect};
 use super::output::{Output, counted};
 use super::table::Table;
 use super::topics::each;
-use strandline_common::datetime;
 
 /// How long counting the records after the committed offsets may take.
 const COUNTING: Duration = Duration::from_secs(5);
@@ -132,15 +132,7 @@ fn topic_and_partitions(text: &str) -> Result<(&str, Option<Vec<i32>>), String> 
 impl Groups {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |connector| {
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            let mut output = Output::stdout();
-            let done = self.act(&admin, &mut output).await;
-            output.flush()?;
-            done
-        })
+        connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
     async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {

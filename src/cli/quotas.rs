@@ -2,8 +2,8 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
-use strandline_client::admin::Admin;
-use strandline_client::admin::quotas::{DEFAULT, QuotaEntity};
+use strandline_admin::Admin;
+use strandline_admin::quotas::{DEFAULT, QuotaEntity};
 use strandline_config::Scope;
 
 use super::Failure;
@@ -108,12 +108,7 @@ impl Entity {
 impl Quotas {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |connector| {
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            self.act(&admin).await
-        })
+        connect::run_admin(&values, async |admin, _| self.act(admin).await)
     }
 
     async fn act(&self, admin: &Admin) -> Result<(), Failure> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use strandline_client::admin::Admin;
-use strandline_client::admin::reassign::Reassignment;
+use strandline_admin::Admin;
+use strandline_admin::reassign::Reassignment;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, TopicPartition};
 

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, HashMap};
 
 use clap::Args;
 use serde_json::json;
-use strandline_client::admin::Admin;
-use strandline_client::admin::configs::Resource;
-use strandline_client::admin::topics::NewTopic;
-use strandline_client::offsets::LATEST;
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
+use strandline_admin::topics::NewTopic;
+use strandline_common::datetime;
 use strandline_common::ids::TopicPartition;
 use strandline_config::topic as key;
+use strandline_network::offsets::LATEST;
 use strandline_snapshot::origin_in_store;
 use strandline_store::Options;
 use strandline_tiered::topics::{StoredTopic, StoredTopics};
@@ -22,7 +23,6 @@ use super::connect::pair;
 use super::output::Output;
 use super::table::Table;
 use super::topics::each;
-use strandline_common::datetime;
 
 /// An object store on the command line.
 #[derive(Debug, Args)]

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use strandline_admin::Admin;
 use strandline_arrow::scan::{BATCH_ROWS, Position};
 use strandline_arrow::schema::{Inferred, OnError};
 use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
@@ -17,8 +18,8 @@ use strandline_arrow::source::SharedSource;
 use strandline_arrow::store::StoreSource;
 use strandline_arrow::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
 use strandline_client::Connector;
-use strandline_client::admin::Admin;
 use strandline_common::clock::SystemClock;
+use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 use strandline_config::Scope;
 use strandline_log::ReadOnlyDir;
@@ -30,7 +31,6 @@ use super::connect::{self, Connect};
 use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
-use strandline_common::datetime;
 
 /// The default of the number of rows in a table: it is made for people, and its column widths depend on all rows.
 const TABLE_ROWS: u64 = 100;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_common::clock::SystemClock;
 use strandline_config::{Scope, Values};
 use strandline_log::fs::RealFs;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use strandline_client::admin::Admin;
-use strandline_client::admin::delegation_tokens::DelegationToken;
+use strandline_admin::Admin;
+use strandline_admin::delegation_tokens::DelegationToken;
 use strandline_common::clock::duration_millis;
+use strandline_common::datetime;
 use strandline_common::principal::Principal;
 use strandline_config::Scope;
 
@@ -17,7 +18,6 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use strandline_common::datetime;
 
 #[derive(Debug, Args)]
 #[command(
@@ -85,15 +85,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 impl Tokens {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |connector| {
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            let mut output = Output::stdout();
-            let done = self.act(&admin, &mut output).await;
-            output.flush()?;
-            done
-        })
+        connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
     async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {

@@ -4,23 +4,22 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use strandline_client::admin::configs::{Alteration, Resource};
-use strandline_client::admin::topics::NewTopic;
-use strandline_client::admin::{Admin, Each};
-use strandline_client::metadata::TopicView;
-use strandline_client::network::MetadataScope;
-use strandline_client::offsets::{
-    EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
-};
-use strandline_common::clock::SharedClock;
+use strandline_admin::configs::{Alteration, Resource};
+use strandline_admin::topics::NewTopic;
+use strandline_admin::{Admin, Each};
+use strandline_common::datetime;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::Scope;
+use strandline_network::MetadataScope;
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{
+    EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
+};
 
 use super::Failure;
 use super::connect::{self, Connect, pair};
 use super::output::{Output, counted};
 use super::table::Table;
-use strandline_common::datetime;
 
 /// Kafka's code for a config that is set for the topic itself.
 const SET_FOR_TOPIC: i8 = 1;
@@ -116,19 +115,10 @@ enum Action {
 impl Topics {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(Scope::Admin, &[])?;
-        connect::run(async |connector| {
-            let clock = connector.clock.clone();
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            let mut output = Output::stdout();
-            let done = self.act(&admin, &clock, &mut output).await;
-            output.flush()?;
-            done
-        })
+        connect::run_admin(&values, async |admin, output| self.act(admin, output).await)
     }
 
-    async fn act(&self, admin: &Admin, clock: &SharedClock, output: &mut Output) -> Result<(), Failure> {
+    async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {
         match &self.action {
             Action::List { internal } => list(admin, *internal).await?.write(output, self.json),
             Action::Describe { names } => self.describe(admin, names, output).await,
@@ -153,7 +143,9 @@ impl Topics {
             Action::Alter { name, partitions, configs, deleted } => {
                 alter(admin, name, *partitions, &pairs("--config", configs)?, deleted).await
             }
-            Action::Reassign(reassign) => reassign.act(admin, clock, output, self.json).await,
+            Action::Reassign(reassign) => {
+                reassign.act(admin, &admin.network().connector().clock, output, self.json).await
+            }
             Action::Restore(restore) => restore.act(admin, output, self.json).await,
             Action::Delete { names } => each(admin.delete_topics(names).await?, |_, ()| {}),
             Action::DeleteRecords { name, partition, before } => {

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_config::Scope;
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
@@ -70,12 +70,7 @@ impl Users {
         if let Action::Set { user, password: password @ None, .. } = &mut self.action {
             *password = Some(read_password(user)?);
         }
-        connect::run(async |connector| {
-            let admin = Admin::new(connector, &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
-            self.act(&admin).await
-        })
+        connect::run_admin(&values, async |admin, _| self.act(admin).await)
     }
 
     async fn act(&self, admin: &Admin) -> Result<(), Failure> {

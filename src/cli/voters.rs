@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use strandline_client::admin::Admin;
-use strandline_client::admin::quorum::NewVoter;
+use strandline_admin::Admin;
+use strandline_admin::quorum::NewVoter;
 use strandline_cluster::BrokerSettings;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{listener, rules};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::network::Network;
 use strandline_common::clock::{Clock, ManualClock, duration_millis};
 use strandline_common::ids::NodeId;
-use strandline_common::metrics::samples::Sample;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::{self, Change, ClusterState, Control, Pending};
+use strandline_metrics::samples::Sample;
+use strandline_network::Network;
 
 use super::local::LocalCluster;
 use super::runner::BrokerState;

@@ -14,8 +14,8 @@ use arrow_array::builder::{Float64Builder, Int32Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_common::ids::NodeId;
-use strandline_common::metrics::samples::Sample;
-use strandline_common::metrics::table::Metric;
+use strandline_metrics::samples::Sample;
+use strandline_metrics::table::Metric;
 
 use super::local::LocalCluster;
 use super::orders::{Answer, Order};
@@ -76,7 +76,7 @@ pub fn metrics_table(metrics: &[(NodeId, Vec<Sample>)]) -> Result<RecordBatch, A
 #[cfg(test)]
 mod tests {
     use arrow_array::Array;
-    use strandline_common::metrics::samples::Samples;
+    use strandline_metrics::samples::Samples;
 
     use super::*;
 

@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use strandline_broker::{Broker, BrokerCut, CopiedPartition, LoggedRequest, Release, RequestFault};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
-use strandline_common::metrics::samples::Sample;
 use strandline_controller::{Voter, write_metadata};
 use strandline_log::fs::faulty::{DiskFault, Faults};
 use strandline_log::fs::{Durability, RealFs};
 use strandline_metadata::Image;
+use strandline_metrics::samples::Sample;
 use strandline_snapshot::CopyError;
 
 use super::health::{self, Conditions};

@@ -7,13 +7,13 @@
 
 use std::path::PathBuf;
 
-use strandline_client::admin::Admin;
-use strandline_client::admin::balance::{MoveOptions, Report};
-use strandline_client::admin::nodes::Vote;
-use strandline_client::admin::quorum::NewVoter;
-use strandline_client::offsets::retrying;
+use strandline_admin::Admin;
+use strandline_admin::balance::{MoveOptions, Report};
+use strandline_admin::nodes::Vote;
+use strandline_admin::quorum::NewVoter;
 use strandline_common::ids::NodeId;
 use strandline_controller::Voter;
+use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
 
 use super::access::CONTROLLERS;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use strandline_broker::{Broker, BrokerOptions, OpenError, has_started_before};
 use strandline_common::ids::NodeId;
-use strandline_common::metrics::Metrics;
 use strandline_common::os::host_name;
 use strandline_config::listener::{self, Endpoint, ListenerSpec, Role, advertised, bound};
 use strandline_config::{ConfigError, Values, broker as key, rules};
 use strandline_controller::Voter;
 use strandline_metadata::Refusal;
 use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::listener::ListenerSecurity;
 use strandline_security::nodes;

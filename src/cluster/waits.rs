@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use strandline_admin::topics::{CreatedTopic, NewTopic};
+use strandline_admin::{Admin, Each};
 use strandline_client as client;
-use strandline_client::admin::topics::{CreatedTopic, NewTopic};
-use strandline_client::admin::{Admin, Each};
-use strandline_client::network::Network;
 use strandline_common::ids::NodeId;
+use strandline_network::Network;
 
 use super::health::Conditions;
 use super::local::{LocalCluster, LocalError, Member};

@@ -2,7 +2,7 @@
 //!
 //! It contains ids and plain aliases ([`ids`]), page-aligned buffers ([`buffer`]), timestamps in text form
 //! ([`datetime`]), limits on rates ([`quota`] for replication, [`token_bucket`] for clients), ranges of offsets ([`runs`]), the identity of clients
-//! ([`principal`]), the counters and the table of [`metrics`], the [`clock`], the [`transport`] and
+//! ([`principal`]), the [`clock`], the [`transport`] and
 //! the [`shutdown`] signal, and what differs between Unix and Windows for several crates ([`os`]).
 //! Two of the three traits for access to the outside are defined here, so that a simulator or a
 //! test can replace them. Nothing here depends on brokers, logs or messages.
@@ -13,7 +13,6 @@ pub mod clock;
 pub mod datetime;
 pub mod ids;
 pub mod log_levels;
-pub mod metrics;
 pub mod numbers;
 pub mod os;
 pub mod principal;

@@ -38,7 +38,11 @@ pub const PARTS: &[&str] = &[
 ];
 
 /// The modules whose logger is not named after their crate.
-const RENAMED: [(&str, &str); 6] = [
+const RENAMED: [(&str, &str); 10] = [
+    ("strandline_admin::doctor", "strandline::client::doctor"),
+    ("strandline_admin", "strandline::client::admin"),
+    ("strandline_network", "strandline::client"),
+    ("strandline_python_source", "_strandline::source"),
     ("strandline_arrow::store::joined", "strandline::tiered::joined"),
     ("strandline_arrow::store", "strandline::tiered::scan"),
     ("strandline_connection", "strandline::client::connection"),

@@ -47,7 +47,7 @@ pub mod group;
 mod key;
 pub mod listener;
 pub mod names;
-pub mod of_listener;
+mod of_listener;
 pub mod properties;
 pub mod rules;
 pub mod security;
@@ -56,13 +56,14 @@ mod stored;
 pub mod streams;
 pub mod tiered;
 pub mod topic;
-pub mod value;
-pub mod values;
+mod value;
+mod values;
 
 pub use error::{ConfigError, Owner};
 pub use key::{ConfigType, Key, KeyDef, Scope};
-pub use value::split_list;
-pub use values::{Described, Source, Values, shown};
+pub use of_listener::is_of_listener;
+pub use value::{IntMs, Password, ThrottledReplicas, split_list};
+pub use values::{Described, DescribedSynonym, Source, Values, check, shown};
 
 /// Returns the tables of a scope. Those of producers, consumers and admin clients begin with the keys of all clients.
 fn tables(scope: Scope) -> &'static [&'static [&'static KeyDef]] {

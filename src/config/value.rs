@@ -8,19 +8,19 @@ use std::collections::HashSet;
 use super::key::{ConfigType, KeyDef, Range, Unit};
 
 /// 1,024 bytes.
-pub const KIB: i64 = 1 << 10;
+pub(crate) const KIB: i64 = 1 << 10;
 /// 1,024 KiB.
-pub const MIB: i64 = 1 << 20;
+pub(crate) const MIB: i64 = 1 << 20;
 /// 1,024 MiB.
-pub const GIB: i64 = 1 << 30;
+pub(crate) const GIB: i64 = 1 << 30;
 /// A second, in milliseconds.
-pub const SECOND: i64 = 1_000;
+pub(crate) const SECOND: i64 = 1_000;
 /// A minute, in milliseconds.
-pub const MINUTE: i64 = 60 * SECOND;
+pub(crate) const MINUTE: i64 = 60 * SECOND;
 /// An hour, in milliseconds.
-pub const HOUR: i64 = 60 * MINUTE;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
 /// A day, in milliseconds.
-pub const DAY: i64 = 24 * HOUR;
+pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// A default in a table.
 #[derive(Debug, Clone, Copy, PartialEq)]

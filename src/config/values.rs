@@ -109,7 +109,7 @@ pub struct DescribedSynonym {
 }
 
 /// The reason why an accepted value has no effect, as a sentence for the user.
-pub type Notice = String;
+pub(crate) type Notice = String;
 
 impl Values {
     /// Creates a broker's static configuration. Also returns notices for the user.

@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
 use strandline_protocol::fields::{Fields, Value};
@@ -143,40 +144,42 @@ impl Connection {
     ///
     /// # Errors
     /// The errors of [`Connection::dial`].
-    pub async fn dial_watched(
-        connector: &Connector,
-        host: &str,
+    pub fn dial_watched<'a>(
+        connector: &'a Connector,
+        host: &'a str,
         port: u16,
         options: ConnectionOptions,
-        stage: &Mutex<Stage>,
-    ) -> Result<Arc<Connection>> {
-        let address: Arc<str> = format!("{host}:{port}").into();
-        let within = options.connect_timeout;
-        let mut stream = tokio::select! {
-            stream = connector.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
-                address: address.clone(),
-                kind: Some(cause.kind()),
-                cause: cause.to_string().into(),
-            })?,
-            () = connector.clock.sleep(within) => {
-                return Err(ClientError::timeout(format!("connecting to {address}"), within));
-            }
-        };
-        if let Some(tls) = &connector.security.tls {
-            *stage.lock() = Stage::Handshaking;
-            let within = options.request_timeout;
-            stream = tokio::select! {
-                stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
+        stage: &'a Mutex<Stage>,
+    ) -> BoxFuture<'a, Result<Arc<Connection>>> {
+        Box::pin(async move {
+            let address: Arc<str> = format!("{host}:{port}").into();
+            let within = options.connect_timeout;
+            let mut stream = tokio::select! {
+                stream = connector.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
+                    address: address.clone(),
+                    kind: Some(cause.kind()),
+                    cause: cause.to_string().into(),
+                })?,
                 () = connector.clock.sleep(within) => {
-                    return Err(ClientError::timeout(format!("the TLS handshake with {address}"), within));
+                    return Err(ClientError::timeout(format!("connecting to {address}"), within));
                 }
             };
-        }
-        *stage.lock() = Stage::Asking;
-        let connection = Connection::open(connector, stream, address, options).await?;
-        *stage.lock() = Stage::LoggingIn;
-        connection.log_in().await?;
-        Ok(connection)
+            if let Some(tls) = &connector.security.tls {
+                *stage.lock() = Stage::Handshaking;
+                let within = options.request_timeout;
+                stream = tokio::select! {
+                    stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
+                    () = connector.clock.sleep(within) => {
+                        return Err(ClientError::timeout(format!("the TLS handshake with {address}"), within));
+                    }
+                };
+            }
+            *stage.lock() = Stage::Asking;
+            let connection = Connection::open(connector, stream, address, options).await?;
+            *stage.lock() = Stage::LoggingIn;
+            connection.log_in().await?;
+            Ok(connection)
+        })
     }
 
     /// Takes over a stream to `address` and requests the broker's API versions.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
 use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
-use strandline_security::client::Login;
+use strandline_security::Login;
 use tokio::sync::mpsc;
 
 use super::{Connection, Outgoing};

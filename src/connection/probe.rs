@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
 use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
 use strandline_protocol::{ErrorCode, Str};
 
@@ -23,24 +24,26 @@ impl Connection {
     ///
     /// # Errors
     /// SASL_AUTHENTICATION_FAILED with the mechanisms of the listener; the errors of [`Connection::call`].
-    pub async fn check_no_login(&self) -> Result<()> {
-        // No listener has this mechanism, so that it answers with its own.
-        let request = SaslHandshakeRequest { mechanism: Str::from_static("NONE") };
-        let response = self.call_at(&request, 1, self.options.request_timeout).await?;
-        if response.error_code != ErrorCode::UNSUPPORTED_SASL_MECHANISM {
-            return Ok(());
-        }
-        let names: Vec<&str> = response.mechanisms.iter().map(|name| &**name).collect();
-        let mechanisms = match names.as_slice() {
-            [several @ .., last] if !several.is_empty() => format!("{} or {last}", several.join(", ")),
-            names => names.concat(),
-        };
-        let protocol = if self.connector.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
-        let sentence = format!(
-            "this listener requires authentication by {mechanisms}: set security.protocol to {protocol}, sasl.mechanism, and a user \
+    pub fn check_no_login(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // No listener has this mechanism, so that it answers with its own.
+            let request = SaslHandshakeRequest { mechanism: Str::from_static("NONE") };
+            let response = self.call_at(&request, 1, self.options.request_timeout).await?;
+            if response.error_code != ErrorCode::UNSUPPORTED_SASL_MECHANISM {
+                return Ok(());
+            }
+            let names: Vec<&str> = response.mechanisms.iter().map(|name| &**name).collect();
+            let mechanisms = match names.as_slice() {
+                [several @ .., last] if !several.is_empty() => format!("{} or {last}", several.join(", ")),
+                names => names.concat(),
+            };
+            let protocol = if self.connector.security.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
+            let sentence = format!(
+                "this listener requires authentication by {mechanisms}: set security.protocol to {protocol}, sasl.mechanism, and a user \
              with its password or a token"
-        );
-        let context = format!("login at {}", self.address());
-        Err(ClientError::with_message(ErrorCode::SASL_AUTHENTICATION_FAILED, context, Some(&sentence)))
+            );
+            let context = format!("login at {}", self.address());
+            Err(ClientError::with_message(ErrorCode::SASL_AUTHENTICATION_FAILED, context, Some(&sentence)))
+        })
     }
 }

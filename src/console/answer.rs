@@ -17,7 +17,7 @@ use super::Options;
 /// The number of rows in a page, unless the request has another.
 const ROWS: usize = 50;
 /// The largest number of rows in a page.
-const MOST_ROWS: usize = 500;
+const MAX_ROWS: usize = 500;
 
 /// An error, with a sentence for the user.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ pub(super) struct Page {
 impl Page {
     /// Returns the rows of this page.
     pub(super) fn of<T>(&self, all: Vec<T>) -> Vec<T> {
-        let rows = self.rows.map_or(ROWS, |rows| usize::try_from(rows).unwrap_or(MOST_ROWS).clamp(1, MOST_ROWS));
+        let rows = self.rows.map_or(ROWS, |rows| usize::try_from(rows).unwrap_or(MAX_ROWS).clamp(1, MAX_ROWS));
         let page = usize::try_from(self.page.unwrap_or(0)).unwrap_or(usize::MAX);
         all.into_iter().skip(page.saturating_mul(rows)).take(rows).collect()
     }

@@ -10,8 +10,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
-use strandline_common::metrics::samples::Sample;
-use strandline_common::metrics::table::{Kind, Metric};
+use strandline_metrics::samples::Sample;
+use strandline_metrics::table::{Kind, Metric};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
@@ -127,7 +127,7 @@ fn grouped(samples: Vec<(NodeId, Vec<Sample>)>) -> BTreeMap<String, (ClientRow, 
 
 #[cfg(test)]
 mod tests {
-    use strandline_common::metrics::samples::Samples;
+    use strandline_metrics::samples::Samples;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
-use strandline_client::metadata::TopicView;
 use strandline_common::ids::NodeId;
+use strandline_network::metadata::TopicView;
 
 use super::Console;
 use super::answer::Problem;

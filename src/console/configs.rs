@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strandline_client::admin::configs::{Alteration, Resource};
+use strandline_admin::configs::{Alteration, Resource};
 
 use super::Console;
 use super::answer::{Problem, check_change};

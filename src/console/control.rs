@@ -11,8 +11,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
-use strandline_client::network::Network;
 use strandline_common::ids::{NodeId, Timestamp};
+use strandline_network::Network;
 
 use super::Console;
 use super::answer::{Problem, check_change};

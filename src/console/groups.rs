@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
-use strandline_client::admin::groups::{GroupDescription, GroupListing};
-use strandline_client::admin::share_groups::{GroupOffsets, Jobs};
+use strandline_admin::groups::{GroupDescription, GroupListing};
+use strandline_admin::share_groups::{GroupOffsets, Jobs};
 use strandline_common::ids::{Offset, TopicPartition};
 
 use super::Console;

@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 
 use futures_util::stream::{self, StreamExt};
-use strandline_client::admin::record_counts::OffsetRange;
-use strandline_client::admin::share_groups::GroupOffsets;
-use strandline_client::fetch::FetchBatches;
-use strandline_client::offsets::{LATEST, MAX_TIMESTAMP};
+use strandline_admin::record_counts::OffsetRange;
+use strandline_admin::share_groups::GroupOffsets;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::fetch::FetchBatches;
+use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
 use strandline_record::batches;
 
 use super::{Console, SOON};
 
 /// The largest number of partitions whose end offsets one answer looks up.
-const MOST_PARTITIONS: usize = 20_000;
+const MAX_PARTITIONS: usize = 20_000;
 /// The number of partitions from which a record is read at the same time.
 const AT_ONCE: usize = 8;
 /// The largest size to which a batch may decompress, in bytes.
@@ -23,7 +23,7 @@ const DECOMPRESSED: usize = 64 << 20;
 pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) -> HashMap<TopicPartition, Offset> {
     wanted.sort_unstable();
     wanted.dedup();
-    let wanted: Vec<_> = wanted.into_iter().take(MOST_PARTITIONS).map(|name| (name.clone(), LATEST)).collect();
+    let wanted: Vec<_> = wanted.into_iter().take(MAX_PARTITIONS).map(|name| (name.clone(), LATEST)).collect();
     let found = console.admin().offsets_soon(&wanted, false, SOON).await;
     found.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }

@@ -49,7 +49,7 @@ use axum::http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use axum::middleware;
 use axum::response::Response;
 use axum::routing::get;
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_client::{self as client, ClientError};
 use strandline_registry::client::RegistryClient;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::Serialize;
-use strandline_client::offsets::{EARLIEST, LATEST};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::admin::Admin;
+use strandline_admin::Admin;
 use strandline_common::clock::SharedClock;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

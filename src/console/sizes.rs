@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use futures_util::future::join_all;
-use strandline_client::admin::cluster::{LogDir, LogDirReplica};
+use strandline_admin::cluster::{LogDir, LogDirReplica};
 use strandline_common::ids::{NodeId, TopicPartition};
 
 use super::{Console, SOON};

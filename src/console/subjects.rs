@@ -13,9 +13,9 @@ use super::answer::{Page, Params, Problem, Rows};
 use super::{Console, PATIENCE};
 
 /// How many lines of a schema are shown.
-const MOST_LINES: usize = 5_000;
+const MAX_LINES: usize = 5_000;
 /// How many pairs of lines are compared. If there are more, all lines between the equal ends count as changed.
-const MOST_PAIRS: usize = 4_000_000;
+const MAX_PAIRS: usize = 4_000_000;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Selection {
@@ -90,8 +90,8 @@ pub(super) async fn get(
         None => new.clone(),
     };
     let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
-    let is_cut = lines.len() > MOST_LINES;
-    lines.truncate(MOST_LINES);
+    let is_cut = lines.len() > MAX_LINES;
+    lines.truncate(MAX_LINES);
     let references = schema.references.iter().map(|reference| reference.to_json()).collect();
     Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_cut }))
 }
@@ -109,8 +109,8 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let (gone, added) = (&old[start..old.len() - end], &new[start..new.len() - end]);
     // The number of lines that both have from each pair of positions on.
     let width = added.len() + 1;
-    let mut shared = vec![0u16; if gone.len() * width <= MOST_PAIRS { (gone.len() + 1) * width } else { 0 }];
-    for (row, one) in gone.iter().enumerate().rev().filter(|_| gone.len() * width <= MOST_PAIRS) {
+    let mut shared = vec![0u16; if gone.len() * width <= MAX_PAIRS { (gone.len() + 1) * width } else { 0 }];
+    for (row, one) in gone.iter().enumerate().rev().filter(|_| gone.len() * width <= MAX_PAIRS) {
         for (column, other) in added.iter().enumerate().rev() {
             let at = row * width + column;
             shared[at] = if one == other { shared[at + width + 1] + 1 } else { shared[at + width].max(shared[at + 1]) };

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
-use strandline_client::admin::record_counts::OffsetRange;
-use strandline_client::metadata::TopicView;
-use strandline_client::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
 use super::{Console, SOON};
 
 /// The largest number of partitions whose offsets one answer looks up.
-const MOST_PARTITIONS: usize = 20_000;
+const MAX_PARTITIONS: usize = 20_000;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct TopicsQuery {
@@ -103,7 +103,7 @@ pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<TopicView>
 async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Vec<TopicRow> {
     let mut wanted = Vec::new();
     for topic in topics {
-        if wanted.len() + topic.partitions.len() > MOST_PARTITIONS {
+        if wanted.len() + topic.partitions.len() > MAX_PARTITIONS {
             break;
         }
         wanted.extend((0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&*topic.name, index)));

@@ -6,6 +6,7 @@
 //! the leader or a candidate, because none becomes a voter without this node's consent. All requests are then rejected
 //! with INCONSISTENT_VOTER_SET.
 
+use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use strandline_common::ids::Uuid;
@@ -45,89 +46,95 @@ impl Controller {
     }
 
     /// Handles a candidate's request for a vote or a pre-vote.
-    pub async fn handle_vote(&self, request: QuorumVoteRequest) -> QuorumVoteResponse {
-        let refuse = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
-        if let Err(code) = self.take(&request.way) {
-            return refuse(code);
-        }
-        let request = match wire::read_vote_request(&request) {
-            Ok(request) => request,
-            Err(error) => return refuse(unreadable(&error)),
-        };
-        let is_pre_vote = request.vote.leader_id.voted_for.is_none();
-        let is_rival = self.core.peers.candidacy.lock().as_ref().is_some_and(|own| own.refuses(&request.vote));
-        let lost = self.core.lost_entry();
-        if is_pre_vote || is_rival || request.last_log_id < lost {
-            // This waits for the disk, so a vote that is being saved counts.
-            let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
-            state.last_log_id = state.last_log_id.max(lost);
-            let state = wire::encode_vote_response(&state);
-            return QuorumVoteResponse { granted: false, has_leader: self.core.has_leader(), ..state };
-        }
-        match self.core.raft().vote(request).await {
-            Ok(response) => {
-                if response.vote_granted {
-                    self.core.note_contact();
-                }
-                wire::encode_vote_response(&response)
+    pub fn handle_vote(&self, request: QuorumVoteRequest) -> BoxFuture<'_, QuorumVoteResponse> {
+        Box::pin(async move {
+            let refuse = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
+            if let Err(code) = self.take(&request.way) {
+                return refuse(code);
             }
-            Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
-        }
+            let request = match wire::read_vote_request(&request) {
+                Ok(request) => request,
+                Err(error) => return refuse(unreadable(&error)),
+            };
+            let is_pre_vote = request.vote.leader_id.voted_for.is_none();
+            let is_rival = self.core.peers.candidacy.lock().as_ref().is_some_and(|own| own.refuses(&request.vote));
+            let lost = self.core.lost_entry();
+            if is_pre_vote || is_rival || request.last_log_id < lost {
+                // This waits for the disk, so a vote that is being saved counts.
+                let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
+                state.last_log_id = state.last_log_id.max(lost);
+                let state = wire::encode_vote_response(&state);
+                return QuorumVoteResponse { granted: false, has_leader: self.core.has_leader(), ..state };
+            }
+            match self.core.raft().vote(request).await {
+                Ok(response) => {
+                    if response.vote_granted {
+                        self.core.note_contact();
+                    }
+                    wire::encode_vote_response(&response)
+                }
+                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+            }
+        })
     }
 
     /// Handles a leader's entries.
-    pub async fn handle_append(&self, request: QuorumAppendRequest) -> QuorumAppendResponse {
-        let refuse = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
-        if let Err(code) = self.take(&request.way) {
-            return refuse(code);
-        }
-        let leader = request.way.sender_id;
-        let request = match wire::read_append(&request) {
-            Ok(request) => request,
-            Err(error) => return refuse(unreadable(&error)),
-        };
-        if self.core.follows(&request.vote) {
-            // openraft responds when the disk has the entries. A slow disk is no reason for an election.
-            self.core.note_leader(leader);
-            if wire::is_sign_of_life(&request) {
-                return wire::encode_append_response(&AppendEntriesResponse::Success);
+    pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
+        Box::pin(async move {
+            let refuse = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
+            if let Err(code) = self.take(&request.way) {
+                return refuse(code);
             }
-        }
-        match self.core.raft().append_entries(request).await {
-            Ok(response) => {
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    self.core.note_leader(leader);
+            let leader = request.way.sender_id;
+            let request = match wire::read_append(&request) {
+                Ok(request) => request,
+                Err(error) => return refuse(unreadable(&error)),
+            };
+            if self.core.follows(&request.vote) {
+                // openraft responds when the disk has the entries. A slow disk is no reason for an election.
+                self.core.note_leader(leader);
+                if wire::is_sign_of_life(&request) {
+                    return wire::encode_append_response(&AppendEntriesResponse::Success);
                 }
-                wire::encode_append_response(&response)
             }
-            Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
-        }
+            match self.core.raft().append_entries(request).await {
+                Ok(response) => {
+                    if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                        self.core.note_leader(leader);
+                    }
+                    wire::encode_append_response(&response)
+                }
+                Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
+            }
+        })
     }
 
     /// Handles a chunk of a leader's snapshot.
-    pub async fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> QuorumSnapshotResponse {
-        let refuse = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
-        if let Err(code) = self.take(&request.way) {
-            return refuse(code);
-        }
-        let leader = request.way.sender_id;
-        let request = match wire::read_snapshot(&request) {
-            Ok(request) => request,
-            Err(error) => return refuse(unreadable(&error)),
-        };
-        let vote = request.vote;
-        match self.core.raft().install_snapshot(request).await {
-            Ok(response) => {
-                if response.vote == vote {
-                    self.core.note_leader(leader);
+    pub fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> BoxFuture<'_, QuorumSnapshotResponse> {
+        Box::pin(async move {
+            let refuse = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
+            if let Err(code) = self.take(&request.way) {
+                return refuse(code);
+            }
+            let leader = request.way.sender_id;
+            let request = match wire::read_snapshot(&request) {
+                Ok(request) => request,
+                Err(error) => return refuse(unreadable(&error)),
+            };
+            let vote = request.vote;
+            match self.core.raft().install_snapshot(request).await {
+                Ok(response) => {
+                    if response.vote == vote {
+                        self.core.note_leader(leader);
+                    }
+                    QuorumSnapshotResponse { vote: wire::encode_vote(&response.vote), ..Default::default() }
                 }
-                QuorumSnapshotResponse { vote: wire::encode_vote(&response.vote), ..Default::default() }
+                Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(_))) => {
+                    QuorumSnapshotResponse { mismatch: true, ..Default::default() }
+                }
+                Err(RaftError::Fatal(_)) => refuse(ErrorCode::NOT_CONTROLLER),
             }
-            Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(_))) => {
-                QuorumSnapshotResponse { mismatch: true, ..Default::default() }
-            }
-            Err(RaftError::Fatal(_)) => refuse(ErrorCode::NOT_CONTROLLER),
-        }
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::Refusal;
@@ -215,37 +216,41 @@ pub(super) async fn join(core: Arc<Core>) {
 
 impl Controller {
     /// Handles a hello request. The leader adds the node to the quorum.
-    pub async fn handle_hello(&self, request: QuorumHelloRequest) -> QuorumHelloResponse {
-        let core = &self.core;
-        let way = &request.way;
-        let leadership = core.leadership.borrow().clone();
-        let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader };
-        let mut answer = QuorumHelloResponse {
-            term: leadership.epoch,
-            has_entries: !core.store.journal.lock().is_pristine(),
-            ..QuorumHelloResponse::default()
-        };
-        if let Some(leader) = leader {
-            (answer.leader_id, answer.leader_port) = (leader.id, leader.port);
-            answer.leader_host = Str::from(leader.host);
-        }
-        let done = match &core.cluster_id {
-            Some(ours) if **ours != *request.cluster_id => {
-                let sentence =
-                    format!("node {} belongs to cluster {}: this is cluster {ours}", way.sender_id, request.cluster_id);
-                Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+    pub fn handle_hello(&self, request: QuorumHelloRequest) -> BoxFuture<'_, QuorumHelloResponse> {
+        Box::pin(async move {
+            let core = &self.core;
+            let way = &request.way;
+            let leadership = core.leadership.borrow().clone();
+            let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader };
+            let mut answer = QuorumHelloResponse {
+                term: leadership.epoch,
+                has_entries: !core.store.journal.lock().is_pristine(),
+                ..QuorumHelloResponse::default()
+            };
+            if let Some(leader) = leader {
+                (answer.leader_id, answer.leader_port) = (leader.id, leader.port);
+                answer.leader_host = Str::from(leader.host);
             }
-            _ if request.joins => {
-                let (id, directory_id) = (way.sender_id, way.sender_directory_id);
-                let sender = Voter { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
-                core.take_in(sender, request.wants_vote).await
+            let done = match &core.cluster_id {
+                Some(ours) if **ours != *request.cluster_id => {
+                    let sentence = format!(
+                        "node {} belongs to cluster {}: this is cluster {ours}",
+                        way.sender_id, request.cluster_id
+                    );
+                    Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+                }
+                _ if request.joins => {
+                    let (id, directory_id) = (way.sender_id, way.sender_directory_id);
+                    let sender = Voter { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
+                    core.take_in(sender, request.wants_vote).await
+                }
+                _ => Ok(()),
+            };
+            if let Err(refusal) = done {
+                (answer.error_code, answer.error_message) = (refusal.code, Some(Str::from(refusal.message)));
             }
-            _ => Ok(()),
-        };
-        if let Err(refusal) = done {
-            (answer.error_code, answer.error_message) = (refusal.code, Some(Str::from(refusal.message)));
-        }
-        answer
+            answer
+        })
     }
 }
 

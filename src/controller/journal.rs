@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use bytes::{Bytes, BytesMut};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_log::fs::{Durability, SharedFs, read_file, remove_if_there, replace_file};
-use strandline_log::roll::{FlushJob, Synced};
+use strandline_log::{FlushJob, Synced};
 use strandline_log::{Log, LogConfig, LogDir};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{Image, MetadataRecord};

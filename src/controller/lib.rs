@@ -58,6 +58,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
@@ -127,6 +128,11 @@ struct Core {
     bootstrap: Mutex<Option<Vec<MetadataRecord>>>,
 }
 
+/// What a decision returns to its caller.
+type AnyAnswer = Box<dyn std::any::Any + Send>;
+/// Returns the answer and the records of a change to an image.
+type AnyDecision = Box<dyn FnOnce(&Image) -> Result<(AnyAnswer, Vec<MetadataRecord>), Refusal> + Send>;
+
 impl Controller {
     /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
     /// records.
@@ -139,75 +145,86 @@ impl Controller {
     pub async fn start(
         dir: &LogDir,
         options: ControllerOptions,
-        bootstrap: impl FnOnce() -> Vec<MetadataRecord>,
+        bootstrap: impl FnOnce() -> Vec<MetadataRecord> + Send,
     ) -> Result<Arc<Controller>, ControllerError> {
-        let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } = options;
-        let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
-        let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
-        let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
-        let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
-        let given = std::mem::take(&mut restored.given);
-        let bootstrap = || bootstrap().into_iter().chain(given).collect();
-        let tasks = Shutdown::new();
-        let store = Arc::new(Store {
-            fs: dir.handles().fs().clone(),
-            dir: journal.folder(),
-            journal: Mutex::new(journal),
-            clock,
-            durable,
-            tasks: tasks.clone(),
-            installed: Notify::new(),
-            failure: Mutex::new(None),
-            voters: voters.clone(),
-            awaited: AtomicU64::new(0),
-            #[cfg(test)]
-            delay: Mutex::default(),
-        });
-        let state = Arc::new(AppliedState::new(restored));
-        let waits = connector.clock.clone();
-        let network = network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request)));
-        let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
-        let alone = is_first_voter && voters.len() == 1;
-        let config = timing.openraft(alone)?;
-        let raft = revival::raise(node.id, &config, &peers, &store, &state).await?;
-        let core = Arc::new(Core {
-            leadership: watch::Sender::new(Leadership::default()),
-            cluster_id,
-            joining: Joining::new(
-                bootstrap_servers.into_iter().map(joining::server).collect(),
-                wants_vote,
-                is_new && is_first_voter,
-            ),
-            contact: Notify::new(),
-            last_contact: Mutex::default(),
-            last_leader_contact: Mutex::default(),
-            rejected: Mutex::default(),
-            bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
-            turn: Arc::default(),
-            members: tokio::sync::Mutex::default(),
-            node,
-            voters,
-            raft: RwLock::new(raft),
-            raised: watch::Sender::new(()),
-            config,
-            clock: waits,
-            state,
-            store,
-            peers,
-            timing,
-            tasks,
-        });
-        core.spawn(leadership::follow(core.clone()));
-        core.spawn(leadership::beat(core.clone()));
-        core.spawn(election::stand(core.clone()));
-        core.spawn(joining::join(core.clone()));
-        if is_new && is_first_voter {
-            core.found().await?;
-        }
-        core.lead_alone().await?;
-        core.bootstrap().await.map_err(|refusal| ended(&core.store, &refusal))?;
-        core.publish_leadership();
-        Ok(Arc::new(Controller { core }))
+        Controller::start_boxed(dir, options, Box::new(bootstrap)).await
+    }
+
+    /// Does the work of [`Controller::start`] without a type parameter, so that openraft is compiled in this crate alone.
+    fn start_boxed<'a>(
+        dir: &'a LogDir,
+        options: ControllerOptions,
+        bootstrap: Box<dyn FnOnce() -> Vec<MetadataRecord> + Send + 'a>,
+    ) -> BoxFuture<'a, Result<Arc<Controller>, ControllerError>> {
+        Box::pin(async move {
+            let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } = options;
+            let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
+            let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
+            let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
+            let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
+            let given = std::mem::take(&mut restored.given);
+            let bootstrap = || bootstrap().into_iter().chain(given).collect();
+            let tasks = Shutdown::new();
+            let store = Arc::new(Store {
+                fs: dir.handles().fs().clone(),
+                dir: journal.folder(),
+                journal: Mutex::new(journal),
+                clock,
+                durable,
+                tasks: tasks.clone(),
+                installed: Notify::new(),
+                failure: Mutex::new(None),
+                voters: voters.clone(),
+                awaited: AtomicU64::new(0),
+                #[cfg(test)]
+                delay: Mutex::default(),
+            });
+            let state = Arc::new(AppliedState::new(restored));
+            let waits = connector.clock.clone();
+            let network = network.unwrap_or_else(|| Arc::new(Connections::new(connector, timing.request)));
+            let peers = Arc::new(Peers::new(node.clone(), cluster_id.clone(), network, waits.clone(), &voters));
+            let alone = is_first_voter && voters.len() == 1;
+            let config = timing.openraft(alone)?;
+            let raft = revival::raise(node.id, &config, &peers, &store, &state).await?;
+            let core = Arc::new(Core {
+                leadership: watch::Sender::new(Leadership::default()),
+                cluster_id,
+                joining: Joining::new(
+                    bootstrap_servers.into_iter().map(joining::server).collect(),
+                    wants_vote,
+                    is_new && is_first_voter,
+                ),
+                contact: Notify::new(),
+                last_contact: Mutex::default(),
+                last_leader_contact: Mutex::default(),
+                rejected: Mutex::default(),
+                bootstrap: Mutex::new(is_first_voter.then(bootstrap)),
+                turn: Arc::default(),
+                members: tokio::sync::Mutex::default(),
+                node,
+                voters,
+                raft: RwLock::new(raft),
+                raised: watch::Sender::new(()),
+                config,
+                clock: waits,
+                state,
+                store,
+                peers,
+                timing,
+                tasks,
+            });
+            core.spawn(leadership::follow(core.clone()));
+            core.spawn(leadership::beat(core.clone()));
+            core.spawn(election::stand(core.clone()));
+            core.spawn(joining::join(core.clone()));
+            if is_new && is_first_voter {
+                core.found().await?;
+            }
+            core.lead_alone().await?;
+            core.bootstrap().await.map_err(|refusal| ended(&core.store, &refusal))?;
+            core.publish_leadership();
+            Ok(Arc::new(Controller { core }))
+        })
     }
 
     /// Reads the image, as far as this node has applied it. `look` must be short, because changes wait for it.
@@ -235,24 +252,33 @@ impl Controller {
         &self,
         decide: impl FnOnce(&Image) -> Result<(T, Vec<MetadataRecord>), Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (sender, receiver) = oneshot::channel();
-        let core = self.core.clone();
-        // In a separate task. If it were cancelled half-way, the next change would be decided on an image without this
-        // one.
-        self.core.spawn(async move {
-            let done = core.carry_out(decide).await;
-            let _ = sender.send(done);
-        });
-        tokio::select! {
-            done = receiver => {
-                done.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
+        let decide = |image: &Image| decide(image).map(|(answer, records)| (Box::new(answer) as AnyAnswer, records));
+        let answer = self.propose_any(Box::new(decide)).await?;
+        Ok(*answer.downcast().unwrap_or_else(|_| unreachable!("`decide` returned the answer")))
+    }
+
+    /// Does the work of [`Controller::propose`] for answers of any type, so that it is compiled once.
+    fn propose_any(&self, decide: AnyDecision) -> BoxFuture<'_, Result<AnyAnswer, Refusal>> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            let core = self.core.clone();
+            // In a separate task. If it were cancelled half-way, the next change would be decided on an image without this
+            // one.
+            self.core.spawn(async move {
+                let done = core.carry_out(decide).await;
+                let _ = sender.send(done);
+            });
+            tokio::select! {
+                done = receiver => {
+                    done.unwrap_or_else(|_| Err(Refusal::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
+                }
+                // As the only node, it does not wait for others, so it needs no timeout.
+                () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
+                    let sentence = "the controllers did not confirm the change in time: it may still take effect";
+                    Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
+                }
             }
-            // As the only node, it does not wait for others, so it needs no timeout.
-            () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
-                let sentence = "the controllers did not confirm the change in time: it may still take effect";
-                Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
-            }
-        }
+        })
     }
 
     /// Returns the number of the disk operation that the metadata log waits for, if there is one.
@@ -290,22 +316,26 @@ impl Controller {
     ///
     /// # Errors
     /// The log could not be synced or closed.
-    pub async fn close(&self) -> Result<(), ControllerError> {
-        self.kill().await;
-        self.core.store.work_at_last(|store| store.journal.lock().close(store.clock.now())).await
+    pub fn close(&self) -> BoxFuture<'_, Result<(), ControllerError>> {
+        Box::pin(async move {
+            self.kill().await;
+            self.core.store.work_at_last(|store| store.journal.lock().close(store.clock.now())).await
+        })
     }
 
     /// Stops this node's part in the quorum as a crash would: nothing is synced or closed. Only data that was written
     /// to the system remains.
-    pub async fn kill(&self) {
-        self.core.tasks.begin();
-        // If a task panicked, this was already logged.
-        let _ = self.core.raft().shutdown().await;
-        tracing::debug!(node = self.core.node.id, "openraft has ended");
-        self.core.tasks.finish().await;
-        tracing::debug!(node = self.core.node.id, "this controller's tasks have ended");
-        self.core.state.end_subscriptions();
-        self.core.leadership.send_replace(Leadership::default());
+    pub fn kill(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.core.tasks.begin();
+            // If a task panicked, this was already logged.
+            let _ = self.core.raft().shutdown().await;
+            tracing::debug!(node = self.core.node.id, "openraft has ended");
+            self.core.tasks.finish().await;
+            tracing::debug!(node = self.core.node.id, "this controller's tasks have ended");
+            self.core.state.end_subscriptions();
+            self.core.leadership.send_replace(Leadership::default());
+        })
     }
 }
 

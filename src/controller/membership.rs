@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
@@ -87,96 +88,104 @@ impl Core {
         self.peers.has_answered_within(id, self.timing.election.1 * 2)
     }
 
-    pub(super) async fn add_voter(&self, voter: Voter, timeout: Duration) -> Result<(), Refusal> {
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
-        let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        if membership.voter_ids().any(|id| id == voter.id) {
-            let sentence = format!("node {} is a voter already", voter.id);
-            return Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, sentence));
-        }
-        let id = voter.id;
-        self.add_observer(voter).await?;
-        let caught_up = async {
-            let mut metrics = self.raft().metrics();
-            let target = metrics.borrow().last_log_index;
-            let there = metrics.wait_for(|metrics| {
-                let all = metrics.replication.as_ref();
-                let matching = all.and_then(|all| all.get(&id).copied()).flatten();
-                all.is_none() || matching.map(|matching| matching.index) >= target
-            });
-            there.await.is_ok()
-        };
-        let there = tokio::select! {
-            there = caught_up => there,
-            () = self.clock.sleep(timeout) => false,
-        };
-        if !there {
-            let sentence = format!("node {id} did not catch up with the metadata log in time");
-            return Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
-        }
-        let _alone = self.members.lock().await;
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
-    }
-
-    pub(super) async fn add_observer(&self, observer: Voter) -> Result<(), Refusal> {
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
-        let _alone = self.members.lock().await;
-        self.peers.learn(observer.id, &observer.host, observer.port);
-        let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        let id = observer.id;
-        match membership.nodes().find(|(known, _)| **known == id) {
-            Some((_, known)) if *known == observer => Ok(()),
-            // The progress of the old log dir must not count for the new one.
-            Some((_, known)) if !(known.directory_id == observer.directory_id || known.directory_id.is_zero()) => {
-                self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
-                let added = self.raft().add_learner(id, observer, false).await;
-                added.map(|_| ()).map_err(|error| self.refused(&error))
+    pub(super) fn add_voter(&self, voter: Voter, timeout: Duration) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let membership = self.raft().server_metrics().borrow().membership_config.clone();
+            if membership.voter_ids().any(|id| id == voter.id) {
+                let sentence = format!("node {} is a voter already", voter.id);
+                return Err(Refusal::new(ErrorCode::DUPLICATE_VOTER, sentence));
             }
-            Some(_) => self.change(ChangeMembers::SetNodes([(id, observer)].into())).await,
-            None => {
-                let added = self.raft().add_learner(id, observer, false).await;
-                added.map(|_| ()).map_err(|error| self.refused(&error))
+            let id = voter.id;
+            self.add_observer(voter).await?;
+            let caught_up = async {
+                let mut metrics = self.raft().metrics();
+                let target = metrics.borrow().last_log_index;
+                let there = metrics.wait_for(|metrics| {
+                    let all = metrics.replication.as_ref();
+                    let matching = all.and_then(|all| all.get(&id).copied()).flatten();
+                    all.is_none() || matching.map(|matching| matching.index) >= target
+                });
+                there.await.is_ok()
+            };
+            let there = tokio::select! {
+                there = caught_up => there,
+                () = self.clock.sleep(timeout) => false,
+            };
+            if !there {
+                let sentence = format!("node {id} did not catch up with the metadata log in time");
+                return Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
             }
-        }
+            let _alone = self.members.lock().await;
+            self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+        })
     }
 
-    pub(super) async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<(), Refusal> {
-        let _alone = self.members.lock().await;
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
-        let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        let voter = membership.voter_ids().find(|voter| *voter == id);
-        let voter = voter.and_then(|id| membership.membership().get_node(&id));
-        let is_it = |voter: &&Voter| {
-            voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
-        };
-        if voter.filter(is_it).is_none() {
-            let sentence = format!("there is no voter {id} with the directory {directory_id}");
-            return Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, sentence));
-        }
-        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
+    pub(super) fn add_observer(&self, observer: Voter) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let _alone = self.members.lock().await;
+            self.peers.learn(observer.id, &observer.host, observer.port);
+            let membership = self.raft().server_metrics().borrow().membership_config.clone();
+            let id = observer.id;
+            match membership.nodes().find(|(known, _)| **known == id) {
+                Some((_, known)) if *known == observer => Ok(()),
+                // The progress of the old log dir must not count for the new one.
+                Some((_, known)) if !(known.directory_id == observer.directory_id || known.directory_id.is_zero()) => {
+                    self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
+                    let added = self.raft().add_learner(id, observer, false).await;
+                    added.map(|_| ()).map_err(|error| self.refused(&error))
+                }
+                Some(_) => self.change(ChangeMembers::SetNodes([(id, observer)].into())).await,
+                None => {
+                    let added = self.raft().add_learner(id, observer, false).await;
+                    added.map(|_| ()).map_err(|error| self.refused(&error))
+                }
+            }
+        })
     }
 
-    async fn remove_observer(&self, id: NodeId) -> Result<(), Refusal> {
-        let _alone = self.members.lock().await;
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
-        let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        if membership.voter_ids().any(|voter| voter == id) {
-            let sentence =
-                format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
-        }
-        if id == self.node.id {
-            let sentence =
-                format!("controller {id} cannot be unregistered, because it is the active one: stop it first");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
-        }
-        if membership.membership().get_node(&id).is_none() {
-            return Err(Refusal::new(
-                ErrorCode::CONTROLLER_ID_NOT_REGISTERED,
-                format!("no controller {id} is registered"),
-            ));
-        }
-        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+    pub(super) fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let _alone = self.members.lock().await;
+            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let membership = self.raft().server_metrics().borrow().membership_config.clone();
+            let voter = membership.voter_ids().find(|voter| *voter == id);
+            let voter = voter.and_then(|id| membership.membership().get_node(&id));
+            let is_it = |voter: &&Voter| {
+                voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
+            };
+            if voter.filter(is_it).is_none() {
+                let sentence = format!("there is no voter {id} with the directory {directory_id}");
+                return Err(Refusal::new(ErrorCode::VOTER_NOT_FOUND, sentence));
+            }
+            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
+        })
+    }
+
+    fn remove_observer(&self, id: NodeId) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let _alone = self.members.lock().await;
+            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let membership = self.raft().server_metrics().borrow().membership_config.clone();
+            if membership.voter_ids().any(|voter| voter == id) {
+                let sentence =
+                    format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
+                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            }
+            if id == self.node.id {
+                let sentence =
+                    format!("controller {id} cannot be unregistered, because it is the active one: stop it first");
+                return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
+            }
+            if membership.membership().get_node(&id).is_none() {
+                return Err(Refusal::new(
+                    ErrorCode::CONTROLLER_ID_NOT_REGISTERED,
+                    format!("no controller {id} is registered"),
+                ));
+            }
+            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+        })
     }
 
     /// Completes a change of the voters that an earlier leader began. Until then each decision needs a majority of both

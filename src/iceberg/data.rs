@@ -24,7 +24,7 @@ use super::schema::{FIELD_ID, Plain, Schema, Type};
 use super::{IcebergError, RowLimits};
 
 /// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
-const MOST_OPEN: usize = 16;
+const MAX_OPEN: usize = 16;
 /// How many rows of a file are merged at a time.
 const MERGED_ROWS: usize = 1 << 16;
 /// The longest text in the statistics of a column.
@@ -125,7 +125,7 @@ impl DataWriter {
         let mut writer = match self.open.iter().position(|(open, _)| *open == partition) {
             Some(at) => self.open.remove(at).1,
             None => {
-                if self.open.len() >= MOST_OPEN {
+                if self.open.len() >= MAX_OPEN {
                     let (oldest, writer) = self.open.remove(0);
                     self.close(oldest, writer)?;
                 }

@@ -2,7 +2,7 @@
 //!
 //! [`FileSystem`] and [`File`] define the operations that the log needs, one call for each batch. They are implemented
 //! by the machine's file system ([`RealFs`]), by a simulated disk that loses unsynced data, tears writes and fails on
-//! purpose ([`memory::MemoryFs`]), and by wrappers that inject faults ([`faulty`]) or report failures ([`watched`]).
+//! purpose (`memory::MemoryFs`, only in tests), and by wrappers that inject faults ([`faulty`]) or report failures ([`watched`]).
 //! On Windows, [`windows`] wraps the machine's file system; [`strict`] imitates that one for tests.
 //! All calls block, so async code must call them from a thread of its own.
 //!
@@ -17,12 +17,14 @@
 pub mod faulty;
 pub mod handles;
 mod map;
+#[cfg(any(test, feature = "test-util"))]
 pub mod memory;
 pub mod names;
 mod read_only;
 mod reading_map;
 mod real;
 mod resident;
+#[cfg(any(test, feature = "test-util"))]
 pub mod strict;
 pub mod watched;
 pub mod windows;

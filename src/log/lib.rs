@@ -19,8 +19,8 @@
 //!
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
 
-pub mod append;
-pub mod as_of;
+mod append;
+mod as_of;
 pub mod checkpoint;
 mod compact;
 mod config;
@@ -41,12 +41,12 @@ pub mod producer_history;
 mod producer_recovery;
 pub mod producer_snapshot;
 pub mod producer_state;
-pub mod read;
+mod read;
 mod read_only;
 mod recovery;
 mod reserve;
-pub mod retention;
-pub mod roll;
+mod retention;
+mod roll;
 mod segment;
 mod shared;
 mod tier;
@@ -55,7 +55,8 @@ pub mod transaction_index;
 mod truncate;
 mod verification;
 
-pub use append::{Admission, AppendInfo, Origin};
+pub use append::{Admission, AppendInfo, DECOMPRESSED_LIMIT, Origin};
+pub use as_of::AsOfError;
 pub use compact::{Cleaned, Compaction, CompactionReport, Rewrite};
 pub use config::{LogConfig, Tiering};
 pub use cut::{LogCut, copy_log};
@@ -63,7 +64,7 @@ pub use dir::{DeletedLog, LogDir};
 pub use error::{AppendError, ReadError, RecordError, RecoveryReport, StorageError};
 pub use fs::handles::Handles;
 pub use log::{Log, LogOptions, LogReader};
-pub use read::{LogRead, TimestampOffset};
+pub use read::{LogRead, TimestampOffset, first_record};
 pub use read_only::{FoundLog, ReadOnlyDir};
 pub use recovery::damage_in;
 pub use retention::RemovedSegments;

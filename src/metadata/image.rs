@@ -286,7 +286,7 @@ impl Image {
     pub fn is_cordoned(&self, id: NodeId) -> bool {
         let key = strandline_config::broker::CORDONED_LOG_DIRS.name();
         match self.configs(ResourceType::Broker, &id.to_string()).and_then(|configs| configs.get(key)) {
-            Some(dirs) => !strandline_config::value::split_list(dirs).is_empty(),
+            Some(dirs) => !strandline_config::split_list(dirs).is_empty(),
             None => self.broker(id).is_some_and(|broker| broker.starts_cordoned),
         }
     }

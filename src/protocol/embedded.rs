@@ -4,6 +4,7 @@
 //! Both begin with their version (i16). A reader handles an unknown later version like the latest it supports.
 
 use bytes::Bytes;
+use strandline_common::ids::TopicPartition;
 
 use super::{DecodeError, Decoder, Encoder, Message, Str, message};
 
@@ -37,6 +38,27 @@ message! {
         topic: Str,
         partitions: Vec<i32>,
     }
+}
+
+/// Returns the partitions of these topics, one by one.
+pub fn partitions(topics: &[TopicIndexes]) -> Vec<TopicPartition> {
+    let of = |topic: &TopicIndexes| {
+        let name = topic.topic.to_string();
+        topic.partitions.iter().map(move |index| TopicPartition::new(name.clone(), *index)).collect::<Vec<_>>()
+    };
+    topics.iter().flat_map(of).collect()
+}
+
+/// Decodes an assignment; empty bytes are an empty assignment.
+///
+/// # Errors
+/// A decoding error.
+pub fn read_assignment(bytes: Bytes) -> Result<Vec<TopicPartition>, DecodeError> {
+    if bytes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (_, assignment): (_, Assignment) = read(bytes)?;
+    Ok(partitions(&assignment.assigned_partitions))
 }
 
 /// Encodes a message in the given version, or in the latest supported one if that is lower.

@@ -48,7 +48,7 @@ use super::primitives::{
 };
 
 /// A message with its own versions: a request, a response, or a record's key or value.
-pub trait Message: Wire + Fields + Clone + PartialEq + std::fmt::Debug + Send {
+pub trait Message: Wire + AnyMessage + Clone + PartialEq + std::fmt::Debug {
     /// Kafka's name for it.
     const NAME: &'static str;
     /// All of its versions.
@@ -119,6 +119,9 @@ pub trait Message: Wire + Fields + Clone + PartialEq + std::fmt::Debug + Send {
 }
 
 /// A message for code that treats all messages alike: compiled once, and not for each type.
+///
+/// [`message!`](crate::message!) implements it for each message. A blanket implementation would be compiled again in each
+/// crate that uses it.
 pub trait AnyMessage: Fields + Any + Send {
     /// Replaces it by the message at the decoder's position; see [`Message::decode`].
     fn decode_any(&mut self, decoder: &mut Decoder, version: i16) -> Result<(), DecodeError>;
@@ -128,21 +131,6 @@ pub trait AnyMessage: Fields + Any + Send {
 
     /// Returns a copy.
     fn clone_any(&self) -> Box<dyn AnyMessage>;
-}
-
-impl<M: Message> AnyMessage for M {
-    fn decode_any(&mut self, decoder: &mut Decoder, version: i16) -> Result<(), DecodeError> {
-        *self = M::decode(decoder, version)?;
-        Ok(())
-    }
-
-    fn encode_any(&self, encoder: &mut Encoder, version: i16) -> Result<(), EncodeError> {
-        self.encode(encoder, version)
-    }
-
-    fn clone_any(&self) -> Box<dyn AnyMessage> {
-        Box::new(self.clone())
-    }
 }
 
 /// A request and its response.
@@ -175,7 +163,7 @@ macro_rules! message {
         $(#[$doc])+
         // Some of these tables are in private modules.
         #[allow(unreachable_pub)]
-        #[derive(Debug, Clone, PartialEq)]
+        #[derive(Debug, PartialEq)]
         pub struct $name {
             $(
                 $(#[$field_doc])*
@@ -191,6 +179,13 @@ macro_rules! message {
                 )]
                 pub $field: $type,
             )*
+        }
+
+        // A derived `clone` is inline, so each crate that calls it would compile it again.
+        impl Clone for $name {
+            fn clone(&self) -> Self {
+                Self { $($field: Clone::clone(&self.$field),)* }
+            }
         }
 
         impl Default for $name {
@@ -328,7 +323,32 @@ macro_rules! message {
             }
         }
 
-        $($crate::message_kind! { $name: $($kind)+ })?
+        $(
+            $crate::message_kind! { $name: $($kind)+ }
+
+            impl $crate::message::AnyMessage for $name {
+                fn decode_any(
+                    &mut self,
+                    decoder: &mut $crate::primitives::Decoder,
+                    version: i16,
+                ) -> Result<(), $crate::primitives::DecodeError> {
+                    *self = $crate::message::Message::decode(decoder, version)?;
+                    Ok(())
+                }
+
+                fn encode_any(
+                    &self,
+                    encoder: &mut $crate::primitives::Encoder,
+                    version: i16,
+                ) -> Result<(), $crate::primitives::EncodeError> {
+                    $crate::message::Message::encode(self, encoder, version)
+                }
+
+                fn clone_any(&self) -> Box<dyn $crate::message::AnyMessage> {
+                    Box::new(self.clone())
+                }
+            }
+        )?
     )+};
 }
 

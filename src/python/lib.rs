@@ -4,21 +4,19 @@
 //! file binds one concept (the producer, the consumer, the cluster ...), and the module below lists everything that
 //! Python sees. `python/strandline/_strandline.pyi` declares the types, and a test checks that the two agree.
 //!
-//! A folder uses only those above it in this table, except that an event loop settles deliveries in groups (`awaitable`).
+//! The bindings are five crates, so that only those which each record passes need to be optimized. Each uses only those
+//! above it in this table.
 //!
-//! | folder | what is in it |
+//! | crate | what is in it |
 //! |---|---|
-//! | `runtime` | tokio, waiting, Ctrl-C, fork and exit; awaitables; conversions of arguments, results and errors |
-//! | `source` | what all clients of one cluster share: address, settings, clock, and the brokers if they run here |
-//! | `tables` | scans and streams, `open_log`, Arrow data from and for Python |
-//! | `clients` | `Client`, producer, consumer, queue, admin, topic, console |
-//! | `cluster` | `Cluster`, its brokers, faults, forks and snapshots |
+//! | `python-runtime` | tokio, waiting, Ctrl-C, fork and exit; awaitables; conversions of arguments, results and errors |
+//! | `python-source` | what all clients of one cluster share: address, settings, clock, and the brokers if they run here |
+//! | `python-tables` | scans and streams, `open_log`, Arrow data from and for Python |
+//! | `python-records` | producers, consumers and queues |
+//! | this one | in `clients`: `Client`, admin, topic, console; in `cluster`: `Cluster`, its brokers, faults, forks and snapshots |
 
 mod clients;
 mod cluster;
-mod runtime;
-mod source;
-mod tables;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -33,25 +31,11 @@ mod _strandline {
     #[pymodule_export]
     use super::clients::admin::{Admin, AsyncAdmin};
     #[pymodule_export]
-    use super::clients::async_delivery::AsyncDelivery;
-    #[pymodule_export]
     use super::clients::client::{Client, connect};
     #[pymodule_export]
     use super::clients::console::Console;
     #[pymodule_export]
-    use super::clients::consumer::{AsyncConsumer, Consumer};
-    #[pymodule_export]
-    use super::clients::delivery::{Delivery, RecordMetadata};
-    #[pymodule_export]
-    use super::clients::message::Message;
-    #[pymodule_export]
-    use super::clients::producer::{AsyncProducer, Producer};
-    #[pymodule_export]
-    use super::clients::queue::{Job, NativeAsyncJobs, NativeJobs, NativeQueue};
-    #[pymodule_export]
     use super::clients::topic::Topic;
-    #[pymodule_export]
-    use super::clients::transaction::{AsyncTransaction, Transaction};
     #[pymodule_export]
     use super::cluster::Cluster;
     #[pymodule_export]
@@ -65,21 +49,35 @@ mod _strandline {
     #[pymodule_export]
     use super::main;
     #[pymodule_export]
-    use super::runtime::errors::_error_table;
+    use strandline_python_records::async_delivery::AsyncDelivery;
     #[pymodule_export]
-    use super::runtime::{_after_fork, _at_exit};
+    use strandline_python_records::consumer::{AsyncConsumer, Consumer};
     #[pymodule_export]
-    use super::tables::batches::{NativeBatch, NativeBatches};
+    use strandline_python_records::delivery::{Delivery, RecordMetadata};
     #[pymodule_export]
-    use super::tables::data_dir::{DataDir, DataDirTopic, open_log};
+    use strandline_python_records::message::Message;
     #[pymodule_export]
-    use super::tables::scan::NativeScan;
+    use strandline_python_records::producer::{AsyncProducer, Producer};
     #[pymodule_export]
-    use super::tables::stream::NativeStream;
+    use strandline_python_records::queue::{Job, NativeAsyncJobs, NativeJobs, NativeQueue};
+    #[pymodule_export]
+    use strandline_python_records::transaction::{AsyncTransaction, Transaction};
+    #[pymodule_export]
+    use strandline_python_runtime::errors::_error_table;
+    #[pymodule_export]
+    use strandline_python_runtime::{_after_fork, _at_exit};
+    #[pymodule_export]
+    use strandline_python_tables::batches::{NativeBatch, NativeBatches};
+    #[pymodule_export]
+    use strandline_python_tables::data_dir::{DataDir, DataDirTopic, open_log};
+    #[pymodule_export]
+    use strandline_python_tables::scan::NativeScan;
+    #[pymodule_export]
+    use strandline_python_tables::stream::NativeStream;
 
     #[pymodule_init]
     fn start(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        super::runtime::install(module.py(), module)?;
+        strandline_python_runtime::install(module.py(), module)?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }
 }
@@ -88,7 +86,7 @@ mod _strandline {
 #[pyfunction]
 pub fn main(py: Python<'_>, argv: Vec<OsString>) -> i32 {
     py.detach(|| {
-        let code = strandline::cli::run(argv);
+        let code = strandline_cli::run(argv);
         // Rust's exit handler does not run inside an interpreter, so output that is still buffered would be lost. A
         // closed pipe is the reader's choice.
         let _ = std::io::stdout().flush();

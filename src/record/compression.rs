@@ -280,7 +280,7 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
         // The output is at most the claimed size, and at most what the blocks can contain. The claim may be false, so
         // the first buffer is not larger than an estimate from the input's size. If that is too small, a second attempt
         // follows.
-        let blocks = (input.len() / LEAST_ZSTD_BLOCK + 1).saturating_mul(MOST_OF_ZSTD_BLOCK);
+        let blocks = (input.len() / LEAST_ZSTD_BLOCK + 1).saturating_mul(MAX_OF_ZSTD_BLOCK);
         let most = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
         let mut capacity = input.len().saturating_mul(8).max(LEAST).min(most);
         let start = out.len();
@@ -306,7 +306,7 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
 /// The minimum size of a block in a zstd frame: its header, and the byte that it repeats.
 const LEAST_ZSTD_BLOCK: usize = 4;
 /// The maximum decompressed size of a block in a zstd frame (RFC 8878, Block_Maximum_Size).
-const MOST_OF_ZSTD_BLOCK: usize = 128 * 1024;
+const MAX_OF_ZSTD_BLOCK: usize = 128 * 1024;
 
 /// Returns the total size that the consecutive frames in `input` claim, or `None` if one has no size.
 fn claimed_by_zstd(mut input: &[u8]) -> Result<Option<u64>, CompressionError> {

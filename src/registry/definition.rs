@@ -12,7 +12,7 @@ use super::json::{self, JsonSchema};
 use super::protobuf::{self, ProtoSchema};
 
 /// How many bytes the schemas that one schema refers to may have together. One text may be referred to by many names.
-const MOST_REFERENCED: usize = 16 << 20;
+const MAX_REFERENCED: usize = 16 << 20;
 
 /// The language of a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -213,7 +213,7 @@ impl Parsed {
     pub fn read(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<Parsed, String> {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
-        if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MOST_REFERENCED {
+        if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_REFERENCED {
             return Err("the schemas that it refers to have more than 16 MiB together: refer to fewer".to_owned());
         }
         match kind {

@@ -16,7 +16,7 @@ use super::records::{Record, StoredSchema};
 use super::subject::{DEFAULT_CONTEXT, GLOBAL_CONTEXT, Subject};
 
 /// How many schemas one schema may refer to, with their own references.
-const MOST_REFERENCES: usize = 1000;
+const MAX_REFERENCES: usize = 1000;
 
 /// The content of a registry.
 #[derive(Debug, Clone, Default)]
@@ -311,8 +311,8 @@ impl Image {
                 found.push((reference.name, definition));
                 continue;
             }
-            if found.len() + waiting.len() > MOST_REFERENCES {
-                return Err(format!("it refers to more than {MOST_REFERENCES} schemas"));
+            if found.len() + waiting.len() > MAX_REFERENCES {
+                return Err(format!("it refers to more than {MAX_REFERENCES} schemas"));
             }
             waiting.push((reference, parent, true));
             waiting.extend(definition.references.iter().rev().map(|inner| (inner.clone(), target.clone(), false)));

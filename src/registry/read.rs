@@ -13,9 +13,9 @@ use super::routes::{Hint, Listing, Number, Operation, Page, Posted, Shown};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// The largest number of schemas in one list.
-const MOST_SCHEMAS: usize = 1000;
+const MAX_SCHEMAS: usize = 1000;
 /// The largest number of differences that a response names.
-const MOST_DIFFERENCES: usize = 1000;
+const MAX_DIFFERENCES: usize = 1000;
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq)]
@@ -193,7 +193,7 @@ impl Image {
             shown.reverse();
             shown.into_iter().map(move |(number, version)| (subject, number, version))
         });
-        let page = Page { limit: listing.page.limit.min(MOST_SCHEMAS), ..listing.page };
+        let page = Page { limit: listing.page.limit.min(MAX_SCHEMAS), ..listing.page };
         Ok(list(paged(versions, page).map(|(subject, number, version)| self.described(subject, number, version, ""))))
     }
 
@@ -424,7 +424,7 @@ impl Image {
                 Problem::new(42201, format!("version {number} of subject {subject} is no schema: {problem}"))
             })?;
             let mut add = |found: Vec<Difference>| {
-                let found = found.into_iter().take(MOST_DIFFERENCES);
+                let found = found.into_iter().take(MAX_DIFFERENCES);
                 messages.extend(found.map(|one| format!("{} ({} at {})", one.sentence, one.code, one.path)));
             };
             if level.backward {

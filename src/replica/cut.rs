@@ -21,7 +21,7 @@ use super::{Partition, ReplicaManager};
 /// How long to wait for a log that is in use, while others are locked.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// How many logs may make a cut wait before it begins again.
-const MOST_WAITS: usize = 4;
+const MAX_WAITS: usize = 4;
 /// How often a cut begins again before it waits for each log as long as it takes.
 const ATTEMPTS: usize = 200;
 
@@ -102,7 +102,7 @@ fn lock_all<'a>(
         let inner = match partition.inner.try_lock() {
             Some(inner) => inner,
             None if is_last => partition.inner.lock(),
-            None if waits == MOST_WAITS => return Err(partition),
+            None if waits == MAX_WAITS => return Err(partition),
             None => {
                 waits += 1;
                 partition.inner.try_lock_for(PATIENCE).ok_or(partition)?

@@ -205,7 +205,7 @@ impl FetcherState {
 }
 
 /// How many requests of one task may be in flight.
-const MOST_FLYING: usize = 4;
+const MAX_FLYING: usize = 4;
 
 /// A request in flight.
 struct Flight<'a> {
@@ -277,7 +277,7 @@ impl Task {
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
-            let may_follow = flying.len() < MOST_FLYING && !flying.iter().any(|flight| flight.catches_up);
+            let may_follow = flying.len() < MAX_FLYING && !flying.iter().any(|flight| flight.catches_up);
             if flying.is_empty() || (may_follow && self.plan.has_more(now)) {
                 let own = (self.rules.local, (self.rules.local_epoch)());
                 match self.plan.request(own, now) {

@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_common::metrics::traffic::Flow;
 use strandline_log::{AppendError, Log, LogStart};
+use strandline_metrics::traffic::Flow;
 use strandline_record::batches;
 
 use super::error::FollowError;

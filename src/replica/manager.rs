@@ -19,10 +19,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_common::metrics::Metrics;
 use strandline_log::checkpoint::{self, Offsets};
 use strandline_log::{Log, LogConfig, LogDir, LogStart, StorageError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metrics::Metrics;
 
 use super::Partition;
 use super::cleaner::Cleaner;
@@ -62,7 +62,7 @@ pub struct PartitionSpec {
 
 /// Up to this many logs are synced one by one at shutdown. More are synced at once, with everything else on their
 /// volume.
-const MOST_SYNCED_ALONE: usize = 32;
+const MAX_SYNCED_ALONE: usize = 32;
 
 /// A partition that is being opened.
 type Slot = Arc<Mutex<Option<Arc<Partition>>>>;
@@ -478,7 +478,7 @@ impl ReplicaManager {
         let mut failed = None;
         let all = self.all_open();
         let unsafe_ones = all.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
-        let at_once = unsafe_ones > MOST_SYNCED_ALONE;
+        let at_once = unsafe_ones > MAX_SYNCED_ALONE;
         for partition in &all {
             let closed = partition.with_log(|log| if at_once { log.close_unsynced(now) } else { log.close(now) });
             if let Err(error) = closed {

@@ -20,12 +20,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_common::metrics::traffic::{Flow, Traffic};
 use strandline_log::producer_state::ProducerEntry;
 use strandline_log::{
     Admission, AppendInfo, FirstBatch, Guard, Log, LogConfig, LogReader, LogStart, Origin, ReadError, StorageError,
     TimestampOffset,
 };
+use strandline_metrics::traffic::{Flow, Traffic};
 use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
-use strandline_common::metrics::Metrics;
 use strandline_log::StorageError;
+use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
 use super::error::FollowError;

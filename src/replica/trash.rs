@@ -4,9 +4,9 @@ use std::fmt;
 
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
+use strandline_log::RemovedSegments;
 use strandline_log::StorageError;
 use strandline_log::dir::DeletedLog;
-use strandline_log::retention::RemovedSegments;
 
 /// Removed data whose files can be unlinked.
 pub(super) trait Removed: fmt::Debug + Send {

@@ -26,9 +26,9 @@ use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, dotted, number, value};
 
 /// The most rounds of a key derivation: they take about ten seconds.
-const MOST_ROUNDS: u64 = 10_000_000;
+const MAX_ROUNDS: u64 = 10_000_000;
 /// The most memory for scrypt.
-const MOST_MEMORY: u64 = 1 << 30;
+const MAX_MEMORY: u64 = 1 << 30;
 /// How to bring a key into a form that is read.
 const CONVERT: &str = "openssl pkcs8 -topk8 -in OLD.key -out NEW.key converts it";
 
@@ -157,7 +157,7 @@ fn salted(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
         Some((salt, number(value(rest, INTEGER)?.0)?))
     };
     let (salt, rounds) = read().ok_or_else(damaged)?;
-    let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MOST_ROUNDS);
+    let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MAX_ROUNDS);
     let rounds = rounds.and_then(NonZeroU32::new);
     Ok((salt, rounds.ok_or_else(too_many_rounds)?))
 }
@@ -169,12 +169,12 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
         }
         _ => damaged(),
     })?;
-    if parameters.kdf.pbkdf2().is_some_and(|kdf| u64::from(kdf.iteration_count) > MOST_ROUNDS) {
+    if parameters.kdf.pbkdf2().is_some_and(|kdf| u64::from(kdf.iteration_count) > MAX_ROUNDS) {
         return Err(too_many_rounds());
     }
     if let Some(kdf) = parameters.kdf.scrypt() {
         let memory = kdf.cost_parameter.saturating_mul(kdf.block_size.into()).saturating_mul(128);
-        if memory > MOST_MEMORY || kdf.parallelization > 16 {
+        if memory > MAX_MEMORY || kdf.parallelization > 16 {
             return Err(format!("its encrypted key needs {memory} bytes of memory for scrypt: at most 1 GiB is used"));
         }
         if !kdf.cost_parameter.is_power_of_two() {

@@ -93,16 +93,18 @@ pub struct Content<'a> {
 ///
 /// # Errors
 /// A sentence about the server; the response may still have any status.
-pub async fn send(
-    transport: &SharedTransport,
-    tls: Option<&TlsClient>,
-    url: &Url,
-    headers: &[(&str, String)],
-    form: Option<&str>,
-) -> Result<Response, String> {
-    let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
-    let method = if form.is_some() { "POST" } else { "GET" };
-    exchange(transport, tls, url, headers, Content { method, body, largest: LARGEST }).await
+pub fn send<'a>(
+    transport: &'a SharedTransport,
+    tls: Option<&'a TlsClient>,
+    url: &'a Url,
+    headers: &'a [(&'a str, String)],
+    form: Option<&'a str>,
+) -> BoxFuture<'a, Result<Response, String>> {
+    Box::pin(async move {
+        let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
+        let method = if form.is_some() { "POST" } else { "GET" };
+        exchange(transport, tls, url, headers, Content { method, body, largest: LARGEST }).await
+    })
 }
 
 /// Sends a request and returns the response.
@@ -124,40 +126,43 @@ pub async fn exchange(
 ///
 /// # Errors
 /// A sentence about the server; the response may still have any status.
-pub async fn exchange_through(
-    proxy: Option<&Proxy>,
-    transport: &SharedTransport,
-    tls: Option<&TlsClient>,
-    url: &Url,
-    headers: &[(&str, String)],
-    content: Content<'_>,
-) -> Result<(Response, HeaderMap), String> {
-    let at = url.authority();
-    let fail = |problem: String| match proxy {
-        Some(proxy) => format!("{at}, through the proxy {}: {problem}", proxy.url.authority()),
-        None => format!("{at}: {problem}"),
-    };
-    let first = proxy.map_or(url, |proxy| &proxy.url);
-    let stream = transport.connect(&first.host, first.port).await.map_err(|cause| fail(cause.to_string()))?;
-    let mut stream = secured(stream, tls, first).await.map_err(fail)?;
-    let mut request = Request::builder().method(content.method).header("host", &at).header("connection", "close");
-    let authorization = proxy.and_then(|proxy| proxy.authorization.as_ref());
-    if proxy.is_some() && !url.is_secure {
-        request = request.uri(format!("http://{at}{}", url.path));
-        request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
-    } else {
-        request = request.uri(&url.path);
-    }
-    if proxy.is_some() && url.is_secure {
-        stream = secured(tunnel(stream, &at, authorization).await.map_err(fail)?, tls, url).await.map_err(fail)?;
-    }
-    let kind = content.body.map(|(kind, _)| ("content-type", kind));
-    for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
-        request = request.header(name, value);
-    }
-    let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
-    let request = request.body(body).map_err(|error| fail(explained(&error)))?;
-    round_trip(stream, request, content.largest).await.map_err(fail)
+pub fn exchange_through<'a>(
+    proxy: Option<&'a Proxy>,
+    transport: &'a SharedTransport,
+    tls: Option<&'a TlsClient>,
+    url: &'a Url,
+    headers: &'a [(&'a str, String)],
+    content: Content<'a>,
+) -> BoxFuture<'a, Result<(Response, HeaderMap), String>> {
+    Box::pin(async move {
+        let at = url.authority();
+        let fail = |problem: String| match proxy {
+            Some(proxy) => format!("{at}, through the proxy {}: {problem}", proxy.url.authority()),
+            None => format!("{at}: {problem}"),
+        };
+        let first = proxy.map_or(url, |proxy| &proxy.url);
+        let stream = transport.connect(&first.host, first.port).await.map_err(|cause| fail(cause.to_string()))?;
+        let mut stream = secured(stream, tls, first).await.map_err(fail)?;
+        let mut request = Request::builder().method(content.method).header("host", &at).header("connection", "close");
+        let authorization = proxy.and_then(|proxy| proxy.authorization.as_ref());
+        if proxy.is_some() && !url.is_secure {
+            request = request.uri(format!("http://{at}{}", url.path));
+            request =
+                authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
+        } else {
+            request = request.uri(&url.path);
+        }
+        if proxy.is_some() && url.is_secure {
+            stream = secured(tunnel(stream, &at, authorization).await.map_err(fail)?, tls, url).await.map_err(fail)?;
+        }
+        let kind = content.body.map(|(kind, _)| ("content-type", kind));
+        for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
+            request = request.header(name, value);
+        }
+        let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
+        let request = request.body(body).map_err(|error| fail(explained(&error)))?;
+        round_trip(stream, request, content.largest).await.map_err(fail)
+    })
 }
 
 /// Returns the connection with TLS if the URL needs it.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
@@ -112,38 +113,40 @@ impl Issuer {
     }
 
     /// Keeps the keys current. Never returns.
-    pub async fn keep_current(self: Arc<Self>, transport: SharedTransport, clock: SharedClock) {
-        let mut changed: Option<files::Changed> = None;
-        loop {
-            let next = match &self.place {
-                KeySource::Nowhere => return,
-                KeySource::File(path) => {
-                    let now = files::changed(path);
-                    if now != changed {
-                        changed = now;
-                        self.replace(read_file(path).map_err(|error| error.to_string()));
+    pub fn keep_current(self: Arc<Self>, transport: SharedTransport, clock: SharedClock) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut changed: Option<files::Changed> = None;
+            loop {
+                let next = match &self.place {
+                    KeySource::Nowhere => return,
+                    KeySource::File(path) => {
+                        let now = files::changed(path);
+                        if now != changed {
+                            changed = now;
+                            self.replace(read_file(path).map_err(|error| error.to_string()));
+                        }
+                        LOOK
                     }
-                    LOOK
+                    KeySource::Web(url, tls) => {
+                        let fetched = tokio::select! {
+                            fetched = fetch(&transport, tls.as_ref(), url) => fetched,
+                            () = clock.sleep(PATIENCE) => Err(format!("{} did not answer in {PATIENCE:?}", url.host)),
+                        };
+                        let next = if fetched.is_ok() { self.refresh } else { PATIENCE };
+                        self.replace(fetched);
+                        next
+                    }
+                };
+                let early = async {
+                    clock.sleep(EARLY).await;
+                    self.wanted.notified().await;
+                };
+                tokio::select! {
+                    () = clock.sleep(next) => {}
+                    () = early => {}
                 }
-                KeySource::Web(url, tls) => {
-                    let fetched = tokio::select! {
-                        fetched = fetch(&transport, tls.as_ref(), url) => fetched,
-                        () = clock.sleep(PATIENCE) => Err(format!("{} did not answer in {PATIENCE:?}", url.host)),
-                    };
-                    let next = if fetched.is_ok() { self.refresh } else { PATIENCE };
-                    self.replace(fetched);
-                    next
-                }
-            };
-            let early = async {
-                clock.sleep(EARLY).await;
-                self.wanted.notified().await;
-            };
-            tokio::select! {
-                () = clock.sleep(next) => {}
-                () = early => {}
             }
-        }
+        })
     }
 
     fn replace(&self, keys: Result<Vec<Key>, String>) {

@@ -27,7 +27,7 @@
 //! Passwords, keys and tokens are [`Secret`]s: they appear in no log, error or debug output.
 
 pub mod authorization;
-pub mod client;
+mod client;
 mod constraints;
 pub mod delegation;
 pub mod der;
@@ -40,7 +40,7 @@ mod issuer;
 pub mod jaas;
 pub mod jks;
 pub mod jwt;
-pub mod kerberos;
+mod kerberos;
 pub mod listener;
 pub mod names;
 pub mod nodes;
@@ -57,7 +57,7 @@ mod trust;
 
 use std::fmt;
 
-pub use client::Security;
+pub use client::{Login, Security};
 
 /// A text that is never shown.
 #[derive(Clone, PartialEq, Eq, Default)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
@@ -93,25 +94,31 @@ impl Tokens {
     ///
     /// # Errors
     /// The error of the source, if the last token has expired.
-    pub async fn current(&self, transport: &SharedTransport, clock: &SharedClock) -> Result<Token, TokenError> {
-        let mut kept = self.kept.lock().await;
-        let now = clock.now();
-        if let Some((token, renew)) = &*kept
-            && now < *renew
-        {
-            return Ok(token.clone());
-        }
-        match self.source.fetch(transport, clock).await {
-            Ok(token) => {
-                let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
-                *kept = Some((token.clone(), now.saturating_add((lifetime as f64 * RENEW) as Timestamp)));
-                Ok(token)
+    pub fn current<'a>(
+        &'a self,
+        transport: &'a SharedTransport,
+        clock: &'a SharedClock,
+    ) -> BoxFuture<'a, Result<Token, TokenError>> {
+        Box::pin(async move {
+            let mut kept = self.kept.lock().await;
+            let now = clock.now();
+            if let Some((token, renew)) = &*kept
+                && now < *renew
+            {
+                return Ok(token.clone());
             }
-            Err(error) => match &*kept {
-                Some((token, _)) if token.expires.is_some_and(|expires| now < expires) => Ok(token.clone()),
-                _ => Err(error),
-            },
-        }
+            match self.source.fetch(transport, clock).await {
+                Ok(token) => {
+                    let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
+                    *kept = Some((token.clone(), now.saturating_add((lifetime as f64 * RENEW) as Timestamp)));
+                    Ok(token)
+                }
+                Err(error) => match &*kept {
+                    Some((token, _)) if token.expires.is_some_and(|expires| now < expires) => Ok(token.clone()),
+                    _ => Err(error),
+                },
+            }
+        })
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
 
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
+use strandline_admin::quotas::QuotaEntity;
 use strandline_client::ClientError;
-use strandline_client::admin::Admin;
-use strandline_client::admin::configs::Resource;
-use strandline_client::admin::quotas::QuotaEntity;
 use strandline_metadata::plan::{self, NewScram, ScramChange};
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::records::ConfigRecord;

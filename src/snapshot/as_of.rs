@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use strandline_broker::AsOf;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_log::AsOfError;
 use strandline_log::LogReader;
-use strandline_log::as_of::AsOfError;
 use strandline_log::fs::SharedFs;
 use strandline_record::{Batch, EndTxnMarker, batches};
 

@@ -17,20 +17,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
 use strandline_arrow::source::{PartitionRange, Source};
 use strandline_arrow::{FetchSource, ScanError};
 use strandline_broker::write_positions;
 use strandline_client::ClientError;
-use strandline_client::admin::Admin;
-use strandline_client::admin::configs::Resource;
-use strandline_client::metadata::TopicView;
-use strandline_client::offsets::{EARLIEST, LATEST};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::{Values, rules};
 use strandline_log::AppendError;
 use strandline_log::fs::{OpenMode, SharedFs};
 use strandline_metadata::records::{PartitionRecord, TopicRecord};
 use strandline_metadata::{Image, MetadataRecord, ResourceType, plan};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::Str;
 use strandline_record::{BatchError, batches};
 

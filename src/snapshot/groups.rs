@@ -3,11 +3,11 @@
 //! Consumer groups and streams groups have committed offsets. A share group has a start offset for each partition. No cluster
 //! returns which later records it has finished, so the copy delivers those again.
 
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
+use strandline_admin::groups::GroupListing;
 use strandline_broker::GroupPositions;
 use strandline_client::ClientError;
-use strandline_client::admin::Admin;
-use strandline_client::admin::configs::Resource;
-use strandline_client::admin::groups::GroupListing;
 use strandline_common::ids::TopicPartition;
 use strandline_metadata::image::ImageError;
 use strandline_metadata::{Image, ResourceType};

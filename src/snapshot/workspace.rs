@@ -20,7 +20,7 @@ use super::archive::is_archive;
 const LOCK: &str = ".lock";
 const OLD: &str = "old";
 /// How many symbolic links are followed, as in Linux.
-const MOST_LINKS: usize = 40;
+const MAX_LINKS: usize = 40;
 
 /// The folder; see the module. It is deleted when this value is dropped.
 pub struct Workspace {
@@ -55,7 +55,7 @@ fn clean_up(fs: &dyn FileSystem, dir: &Path, path: &Path) -> std::io::Result<()>
 fn followed(fs: &dyn FileSystem, path: &Path) -> std::io::Result<PathBuf> {
     // Without a slash at its end, the path names the link itself.
     let mut path: PathBuf = path.components().collect();
-    for _ in 0..MOST_LINKS {
+    for _ in 0..MAX_LINKS {
         let Some(target) = fs.read_link(&path)? else { return Ok(path) };
         path = parent(&path).join(target).components().collect();
         // Its volume may not be mounted.

@@ -41,17 +41,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_broker::{BrokerHandle, Node, TableProvider, TableService};
-use strandline_client::network::Network;
 use strandline_common::clock::Turn;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_common::shutdown::Shutdown;
-use strandline_config::value::Password;
+use strandline_config::Password;
 use strandline_config::{Key, Values, broker as broker_key, topic as key};
 use strandline_iceberg::metadata::Partitioning;
 use strandline_metadata::image::TopicImage;
 use strandline_metadata::{Image, ResourceType, plan};
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
+use strandline_network::Network;
 use strandline_store::{self as store, Options, Store};
 use tokio::sync::Semaphore;
 

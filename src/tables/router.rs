@@ -25,9 +25,9 @@ use super::fill::Columns;
 /// fields of an object that has at least a fourth of all names do.
 const FREE_NAMES: [usize; 2] = [256, 128];
 /// How many columns a table has at most, with those within others.
-const MOST_COLUMNS: usize = 10_000;
+const MAX_COLUMNS: usize = 10_000;
 /// How many cells the lists of one record may have. Each item has one in every column of its struct.
-const MOST_CELLS: usize = 1 << 22;
+const MAX_CELLS: usize = 1 << 22;
 const OTHERS: &str = "other_fields";
 
 /// Why an object cannot be written.
@@ -239,7 +239,7 @@ impl Object {
         let members = last_ones(&raw::members(json).unwrap_or_default());
         let most = FREE_NAMES[depth.min(1)].max(4 * members.len());
         for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
-            let has_room = self.slots.len() < most && state.count < MOST_COLUMNS;
+            let has_room = self.slots.len() < most && state.count < MAX_COLUMNS;
             let slot = self.by_name.get(&**name).copied().or_else(|| has_room.then(|| self.slot(name)));
             if let (Some(slot), Some(class)) = (slot, Class::of(value, 0)) {
                 self.slots[slot].grow(value, class, depth, state);
@@ -365,7 +365,7 @@ impl Slot {
     /// Returns the index of the column of this type, which is added if there is none and the table has room.
     fn column_for(&mut self, class: Class, state: &mut State) -> Option<usize> {
         let known = self.columns.iter().position(|column| column.class == class);
-        if known.is_none() && state.count < MOST_COLUMNS {
+        if known.is_none() && state.count < MAX_COLUMNS {
             state.count += 1;
             self.columns.push(Column::new(state.ids.take(), class, Object::default()));
             return Some(self.columns.len() - 1);
@@ -418,7 +418,7 @@ impl Column {
         }
         let items = raw::items(value).ok_or(Stuck::NoJson)?;
         state.cells += items.len() * self.object.width;
-        if state.cells > MOST_CELLS {
+        if state.cells > MAX_CELLS {
             return Err(Stuck::NoColumn);
         }
         out.push(b'[');

@@ -8,11 +8,11 @@ use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_arrow::source::{Cursor, LocalPartition, PartitionRange, SharedSource, Source};
 use strandline_arrow::{FetchSource, Form, LogSource, ScanError, ValueSchemas};
 use strandline_client::ClientError;
-use strandline_client::config::{Backoff, NetworkConfig};
-use strandline_client::network::Network;
-use strandline_client::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
+use strandline_network::Network;
+use strandline_network::config::{Backoff, NetworkConfig};
+use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 
 use super::Tables;
 use super::folder::{Result, TableError};

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -143,18 +144,20 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let path = self.path(folder);
-        let found = self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location));
-        let mut names: Vec<String> = match found.try_collect().await {
-            // A folder on a disk may lose a file while it is listed.
-            Err(Error::NotFound { .. }) => {
-                self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location)).try_collect().await?
-            }
-            found => found?,
-        };
-        names.sort_unstable();
-        Ok(names)
+    pub fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>, StoreError>> {
+        Box::pin(async move {
+            let path = self.path(folder);
+            let found = self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location));
+            let mut names: Vec<String> = match found.try_collect().await {
+                // A folder on a disk may lose a file while it is listed.
+                Err(Error::NotFound { .. }) => {
+                    self.objects().list(Some(&path)).map_ok(|meta| self.name(&meta.location)).try_collect().await?
+                }
+                found => found?,
+            };
+            names.sort_unstable();
+            Ok(names)
+        })
     }
 
     /// Returns the folders in a folder.
@@ -182,61 +185,70 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn newest_state(&self, partition: &PartitionName) -> Result<Option<(u64, RemoteState)>, StoreError> {
-        loop {
-            let Some(number) = self.state_numbers(partition).await?.into_iter().max() else { return Ok(None) };
-            let name = partition.state(number);
-            let bytes = match self.objects().get(&self.path(&name)).await {
-                // It was replaced by a newer one in the meantime.
-                Err(Error::NotFound { .. }) => continue,
-                found => found?.bytes().await?,
-            };
-            let state = RemoteState::decode(&bytes).map_err(|text| Damaged(format!("{name}: {text}")))?;
-            return Ok(Some((number, state)));
-        }
+    pub fn newest_state<'a>(
+        &'a self,
+        partition: &'a PartitionName,
+    ) -> BoxFuture<'a, Result<Option<(u64, RemoteState)>, StoreError>> {
+        Box::pin(async move {
+            loop {
+                let Some(number) = self.state_numbers(partition).await?.into_iter().max() else { return Ok(None) };
+                let name = partition.state(number);
+                let bytes = match self.objects().get(&self.path(&name)).await {
+                    // It was replaced by a newer one in the meantime.
+                    Err(Error::NotFound { .. }) => continue,
+                    found => found?.bytes().await?,
+                };
+                let state = RemoteState::decode(&bytes).map_err(|text| Damaged(format!("{name}: {text}")))?;
+                return Ok(Some((number, state)));
+            }
+        })
     }
 
     /// Creates a state file. Returns whether it did, and the file has the highest number.
     ///
     /// # Errors
     /// [`StoreError`]. The file may exist.
-    pub async fn create_state(
-        &self,
-        partition: &PartitionName,
+    pub fn create_state<'a>(
+        &'a self,
+        partition: &'a PartitionName,
         number: u64,
-        state: &RemoteState,
-    ) -> Result<bool, StoreError> {
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        let payload = PutPayload::from(state.encode());
-        match self.objects().put_opts(&self.path(&partition.state(number)), payload, options).await {
-            Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => return Ok(false),
-            created => created?,
-        };
-        // A later leader may have written this number, and deleted the file since.
-        let numbers = self.state_numbers(partition).await?;
-        if numbers.iter().max() != Some(&number) {
-            return Ok(false);
-        }
-        let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
-        // What remains is deleted after the next write.
-        let _ = self.delete(old.map(|old| partition.state(old)).collect()).await;
-        Ok(true)
+        state: &'a RemoteState,
+    ) -> BoxFuture<'a, Result<bool, StoreError>> {
+        Box::pin(async move {
+            let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
+            let payload = PutPayload::from(state.encode());
+            match self.objects().put_opts(&self.path(&partition.state(number)), payload, options).await {
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => return Ok(false),
+                created => created?,
+            };
+            // A later leader may have written this number, and deleted the file since.
+            let numbers = self.state_numbers(partition).await?;
+            if numbers.iter().max() != Some(&number) {
+                return Ok(false);
+            }
+            let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
+            // What remains is deleted after the next write.
+            let _ = self.delete(old.map(|old| partition.state(old)).collect()).await;
+            Ok(true)
+        })
     }
 
     /// Deletes objects. Succeeds if they do not exist.
     ///
     /// # Errors
     /// [`StoreError`]. Some may remain.
-    pub async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
-        let paths: Vec<Path> = names.iter().map(|name| self.path(name)).collect();
-        let mut deleted = self.objects().delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
-        while let Some(result) = deleted.next().await {
-            match result {
-                Ok(_) | Err(Error::NotFound { .. }) => {}
-                Err(error) => return Err(error.into()),
+    pub fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let paths: Vec<Path> = names.iter().map(|name| self.path(name)).collect();
+            let mut deleted = self.objects().delete_stream(futures_util::stream::iter(paths).map(Ok).boxed());
+            while let Some(result) = deleted.next().await {
+                match result {
+                    Ok(_) | Err(Error::NotFound { .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Uploads a segment in parts. `pace` is called before each part with its size.
@@ -256,21 +268,23 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
-    pub async fn compare(&self, object: &SegmentObject) -> Result<(), StoreError> {
-        self.check(&object.segment).await
+    pub fn compare<'a>(&'a self, object: &'a SegmentObject) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move { self.check(&object.segment).await })
     }
 
     /// Reads a segment, and compares it with the checksum in its footer.
     ///
     /// # Errors
     /// [`StoreError`]: [`StoreError::Damaged`] if they differ.
-    pub async fn check(&self, segment: &RemoteSegment) -> Result<(), StoreError> {
-        let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
-        let tail = self.tail(segment).await?;
-        match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
-            true => Ok(()),
-            false => Err(Damaged(format!("{} differs from the segment that was uploaded", segment.object)).into()),
-        }
+    pub fn check<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
+            let tail = self.tail(segment).await?;
+            match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
+                true => Ok(()),
+                false => Err(Damaged(format!("{} differs from the segment that was uploaded", segment.object)).into()),
+            }
+        })
     }
 
     async fn size(&self, object: &str) -> Result<u64, StoreError> {
@@ -281,22 +295,26 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn read(&self, object: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        let expected = range.end - range.start;
-        let bytes = store::read(&*self.objects(), &self.path(object), range, &self.buffers).await?;
-        match bytes.len() as u64 == expected {
-            true => Ok(bytes),
-            false => Err(Damaged(format!("{object} has {} bytes: it must have {expected}", bytes.len())).into()),
-        }
+    pub fn read<'a>(&'a self, object: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            let expected = range.end - range.start;
+            let bytes = store::read(&*self.objects(), &self.path(object), range, &self.buffers).await?;
+            match bytes.len() as u64 == expected {
+                true => Ok(bytes),
+                false => Err(Damaged(format!("{object} has {} bytes: it must have {expected}", bytes.len())).into()),
+            }
+        })
     }
 
     /// Reads the part of a segment's object after the batches.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn tail(&self, segment: &RemoteSegment) -> Result<Tail, StoreError> {
-        let bytes = self.read(&segment.object, segment.bytes..segment.bytes + segment.tail).await?;
-        Ok(Tail::parse(segment, &bytes)?)
+    pub fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Tail, StoreError>> {
+        Box::pin(async move {
+            let bytes = self.read(&segment.object, segment.bytes..segment.bytes + segment.tail).await?;
+            Ok(Tail::parse(segment, &bytes)?)
+        })
     }
 
     /// Returns the ids of the clusters that have segments in the store.

@@ -18,6 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use strandline_common::ids::Offset;
 use strandline_config::tiered::Origin;
 use strandline_store::{TABLES, tables_folder};
@@ -30,7 +31,7 @@ use super::state::{Ancestor, RemoteState};
 pub type Numbered = (u64, RemoteState);
 
 /// How many origins are followed for a partition without a state. Only a damaged store has a cycle.
-const MOST_ANCESTORS: usize = 64;
+const MAX_ANCESTORS: usize = 64;
 
 /// Returns whether `later` continues the life in `folder`, whose newest state has `number`, and that life has not gone on.
 pub(super) fn is_continued_by(folder: &str, number: Option<u64>, later: &RemoteState) -> bool {
@@ -81,15 +82,17 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn next_generation(&self, name: &PartitionName) -> Result<u32, StoreError> {
-        let mut latest = 0;
-        for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
-            if life.topic_id != name.topic_id {
-                let states = self.partitions(&life).await?;
-                latest = states.values().map(|(_, state)| state.generation).fold(latest, u32::max);
+    pub fn next_generation<'a>(&'a self, name: &'a PartitionName) -> BoxFuture<'a, Result<u32, StoreError>> {
+        Box::pin(async move {
+            let mut latest = 0;
+            for life in self.namesakes(name, vec![name.cluster_id.clone()]).await? {
+                if life.topic_id != name.topic_id {
+                    let states = self.partitions(&life).await?;
+                    latest = states.values().map(|(_, state)| state.generation).fold(latest, u32::max);
+                }
             }
-        }
-        Ok(latest.saturating_add(1))
+            Ok(latest.saturating_add(1))
+        })
     }
 
     /// Returns the newest state of each partition of a life. A partition without one has that of the life's origin, if the
@@ -97,26 +100,28 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn with_inherited(
-        &self,
-        own: &BTreeMap<i32, Numbered>,
-    ) -> Result<BTreeMap<i32, RemoteState>, StoreError> {
-        let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
-        let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-        let next = |life: &BTreeMap<i32, Numbered>| {
-            let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
-            PartitionName::in_folder(&ancestor.folder, 0).filter(|_| !ancestor.is_complete && !ancestor.is_fork)
-        };
-        let mut origin = next(own);
-        for _ in 0..MOST_ANCESTORS {
-            let Some(name) = origin.filter(|_| (0..count).any(|index| !states.contains_key(&index))) else { break };
-            let earlier = self.partitions(&name).await?;
-            origin = next(&earlier);
-            for (index, (_, state)) in earlier.into_iter().filter(|(_, (_, state))| !state.is_deleted()) {
-                states.entry(index).or_insert(state);
+    pub fn with_inherited<'a>(
+        &'a self,
+        own: &'a BTreeMap<i32, Numbered>,
+    ) -> BoxFuture<'a, Result<BTreeMap<i32, RemoteState>, StoreError>> {
+        Box::pin(async move {
+            let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
+            let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
+            let next = |life: &BTreeMap<i32, Numbered>| {
+                let ancestor = life.values().find_map(|(_, state)| state.ancestor())?;
+                PartitionName::in_folder(&ancestor.folder, 0).filter(|_| !ancestor.is_complete && !ancestor.is_fork)
+            };
+            let mut origin = next(own);
+            for _ in 0..MAX_ANCESTORS {
+                let Some(name) = origin.filter(|_| (0..count).any(|index| !states.contains_key(&index))) else { break };
+                let earlier = self.partitions(&name).await?;
+                origin = next(&earlier);
+                for (index, (_, state)) in earlier.into_iter().filter(|(_, (_, state))| !state.is_deleted()) {
+                    states.entry(index).or_insert(state);
+                }
             }
-        }
-        Ok(states)
+            Ok(states)
+        })
     }
 
     /// Returns the first state of a new life of a partition, and writes nothing. With `whole_segments`, a segment that has
@@ -124,90 +129,100 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn inherited(
-        &self,
-        name: &PartitionName,
-        origin: &Origin,
+    pub fn inherited<'a>(
+        &'a self,
+        name: &'a PartitionName,
+        origin: &'a Origin,
         whole_segments: bool,
-    ) -> Result<RemoteState, StoreError> {
-        let Some(from) = PartitionName::in_folder(&origin.folder, name.partition) else {
-            return Ok(RemoteState::none());
-        };
-        let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
-        let ancestor = Ancestor {
-            folder: origin.folder.clone(),
-            state: own.as_ref().map(|(number, _)| *number),
-            end,
-            is_fork: origin.is_fork,
-            is_complete: origin.is_complete,
-        };
-        let earlier = match own {
-            _ if origin.is_complete || end == Some(0) => None,
-            Some((_, state)) => Some(state),
-            None => self.with_inherited(&self.partitions(&from).await?).await?.remove(&name.partition),
-        };
-        let RemoteState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
-        let end = end.unwrap_or(Offset::MAX);
-        segments.retain(|segment| !whole_segments || segment.end <= end);
-        let mut state = RemoteState {
-            log_start: log_start.min(end),
-            segments,
-            topic,
-            origin: Some(ancestor),
-            ..RemoteState::none()
-        };
-        state.end_at(end);
-        state.begin_at(state.log_start);
-        Ok(state)
+    ) -> BoxFuture<'a, Result<RemoteState, StoreError>> {
+        Box::pin(async move {
+            let Some(from) = PartitionName::in_folder(&origin.folder, name.partition) else {
+                return Ok(RemoteState::none());
+            };
+            let (end, own) = (origin.end_of(name.partition), self.newest_state(&from).await?);
+            let ancestor = Ancestor {
+                folder: origin.folder.clone(),
+                state: own.as_ref().map(|(number, _)| *number),
+                end,
+                is_fork: origin.is_fork,
+                is_complete: origin.is_complete,
+            };
+            let earlier = match own {
+                _ if origin.is_complete || end == Some(0) => None,
+                Some((_, state)) => Some(state),
+                None => self.with_inherited(&self.partitions(&from).await?).await?.remove(&name.partition),
+            };
+            let RemoteState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
+            let end = end.unwrap_or(Offset::MAX);
+            segments.retain(|segment| !whole_segments || segment.end <= end);
+            let mut state = RemoteState {
+                log_start: log_start.min(end),
+                segments,
+                topic,
+                origin: Some(ancestor),
+                ..RemoteState::none()
+            };
+            state.end_at(end);
+            state.begin_at(state.log_start);
+            Ok(state)
+        })
     }
 
     /// Returns the newest state of a partition that continues `origin`. If it has none yet, writes its first one.
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn adopt(
-        &self,
-        name: &PartitionName,
-        origin: &Origin,
+    pub fn adopt<'a>(
+        &'a self,
+        name: &'a PartitionName,
+        origin: &'a Origin,
         whole_segments: bool,
-    ) -> Result<Numbered, StoreError> {
-        let generation = self.next_generation(name).await?;
-        let mut state = RemoteState { generation, ..self.inherited(name, origin, whole_segments).await? };
-        let mut number = 0;
-        loop {
-            if !self.create_state(name, number, &state).await? {
-                match self.newest_state(name).await? {
-                    Some(found) => return Ok(found),
-                    None => continue,
+    ) -> BoxFuture<'a, Result<Numbered, StoreError>> {
+        Box::pin(async move {
+            let generation = self.next_generation(name).await?;
+            let mut state = RemoteState { generation, ..self.inherited(name, origin, whole_segments).await? };
+            let mut number = 0;
+            loop {
+                if !self.create_state(name, number, &state).await? {
+                    match self.newest_state(name).await? {
+                        Some(found) => return Ok(found),
+                        None => continue,
+                    }
                 }
+                if state.segments.is_empty() {
+                    return Ok((number, state));
+                }
+                let again = self.inherited(name, origin, whole_segments).await?;
+                if state.segments.iter().all(|segment| again.segments.contains(segment)) {
+                    return Ok((number, state));
+                }
+                // The origin has released objects meanwhile, and may have deleted them.
+                let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
+                state = RemoteState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
+                number += 1;
             }
-            if state.segments.is_empty() {
-                return Ok((number, state));
-            }
-            let again = self.inherited(name, origin, whole_segments).await?;
-            if state.segments.iter().all(|segment| again.segments.contains(segment)) {
-                return Ok((number, state));
-            }
-            // The origin has released objects meanwhile, and may have deleted them.
-            let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
-            state = RemoteState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
-            number += 1;
-        }
+        })
     }
 
     /// Deletes those of a partition's objects that no other life uses. Its own newest state must not list them.
     ///
     /// # Errors
     /// [`StoreError`]. Some may remain.
-    pub async fn release(&self, name: &PartitionName, objects: &[String]) -> Result<usize, StoreError> {
-        let lives = self.lives(name).await?;
-        let replaced = replaced(&lives);
-        let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
-        let used: BTreeSet<&String> =
-            users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
-        let unused: Vec<String> = objects.iter().filter(|object| !used.contains(object)).cloned().collect();
-        let count = unused.len();
-        self.delete(unused).await.map(|()| count)
+    pub fn release<'a>(
+        &'a self,
+        name: &'a PartitionName,
+        objects: &'a [String],
+    ) -> BoxFuture<'a, Result<usize, StoreError>> {
+        Box::pin(async move {
+            let lives = self.lives(name).await?;
+            let replaced = replaced(&lives);
+            let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
+            let used: BTreeSet<&String> =
+                users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
+            let unused: Vec<String> = objects.iter().filter(|object| !used.contains(object)).cloned().collect();
+            let count = unused.len();
+            self.delete(unused).await.map(|()| count)
+        })
     }
 
     /// Ends the life in a topic's folder, with the lives that it replaced. Objects that another life uses stay. Returns how
@@ -215,14 +230,16 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn delete_life(&self, folder: &str) -> Result<usize, StoreError> {
-        let Some(any) = PartitionName::in_folder(folder, 0) else { return Ok(0) };
-        let mut changed = 0;
-        for partition in self.partition_indexes(&any).await? {
-            changed += self.delete_partition(&PartitionName { partition, ..any.clone() }).await?;
-        }
-        self.remove_empty_folders(folder).await;
-        Ok(changed)
+    pub fn delete_life<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<usize, StoreError>> {
+        Box::pin(async move {
+            let Some(any) = PartitionName::in_folder(folder, 0) else { return Ok(0) };
+            let mut changed = 0;
+            for partition in self.partition_indexes(&any).await? {
+                changed += self.delete_partition(&PartitionName { partition, ..any.clone() }).await?;
+            }
+            self.remove_empty_folders(folder).await;
+            Ok(changed)
+        })
     }
 
     async fn delete_partition(&self, name: &PartitionName) -> Result<usize, StoreError> {
@@ -267,15 +284,17 @@ impl Files {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn delete_cluster(&self, cluster_id: &str) -> Result<(), StoreError> {
-        for (topic, topic_id) in self.topics(cluster_id).await? {
-            let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
-            while self.delete_life(&name.topic_folder()).await? > 0 {}
-        }
-        let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
-        self.delete(self.list(&tables).await?).await?;
-        self.remove_empty_folders(&tables).await;
-        Ok(())
+    pub fn delete_cluster<'a>(&'a self, cluster_id: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            for (topic, topic_id) in self.topics(cluster_id).await? {
+                let name = PartitionName { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
+                while self.delete_life(&name.topic_folder()).await? > 0 {}
+            }
+            let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
+            self.delete(self.list(&tables).await?).await?;
+            self.remove_empty_folders(&tables).await;
+            Ok(())
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_log::read::first_record;
+use strandline_log::first_record;
 use strandline_log::{AbortedTxn, LogStart, TimestampOffset};
 use strandline_record::{LOG_OVERHEAD, batches};
 

@@ -9,7 +9,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use strandline::metadata::plan;
+use strandline_metadata::plan;
 
 #[path = "micro/thirty.rs"]
 mod thirty;

@@ -4,28 +4,26 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::ids::Uuid;
-use strandline::protocol::messages::alter_replica_log_dirs::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::ids::Uuid;
+use strandline_protocol::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use strandline::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use strandline::protocol::messages::describe_cluster::DescribeClusterRequest;
-use strandline::protocol::messages::describe_configs::{
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use strandline_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
 };
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline::protocol::{ErrorCode, Str};
-use strandline::record::{BatchBuilder, BatchOptions};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ErrorCode, Str};
+use strandline_record::{BatchBuilder, BatchOptions};
 use tempfile::TempDir;
 
 use crate::wire::{Wire, batch};

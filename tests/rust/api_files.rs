@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use strandline::protocol::ApiKey;
+use strandline_protocol::ApiKey;
 
 /// Returns the first line that gives the versions.
 fn versions(text: &str) -> &str {

@@ -8,55 +8,55 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline::broker::{Broker, BrokerOptions, Connection, Listener, Reply};
-use strandline::common::clock::SystemClock;
-use strandline::common::metrics::Metrics;
-use strandline::common::principal::Principal;
-use strandline::common::transport::Tcp;
-use strandline::config::Values;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::metadata::records::BrokerEndpoint;
-use strandline::protocol::fields::{Fields, Value};
-use strandline::protocol::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use strandline::protocol::messages::add_partitions_to_txn::*;
-use strandline::protocol::messages::add_raft_voter::AddRaftVoterRequest;
-use strandline::protocol::messages::alter_partition_reassignments::AlterPartitionReassignmentsRequest;
-use strandline::protocol::messages::alter_replica_log_dirs::*;
-use strandline::protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
-use strandline::protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use strandline::protocol::messages::delete_groups::DeleteGroupsRequest;
-use strandline::protocol::messages::delete_records::*;
-use strandline::protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use strandline::protocol::messages::describe_acls::DescribeAclsRequest;
-use strandline::protocol::messages::describe_cluster::DescribeClusterRequest;
-use strandline::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline::protocol::messages::describe_groups::DescribeGroupsRequest;
-use strandline::protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
-use strandline::protocol::messages::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
-use strandline::protocol::messages::describe_transactions::DescribeTransactionsRequest;
-use strandline::protocol::messages::elect_leaders::ElectLeadersRequest;
-use strandline::protocol::messages::end_txn::EndTxnRequest;
-use strandline::protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline::protocol::messages::heartbeat::HeartbeatRequest;
-use strandline::protocol::messages::incremental_alter_configs::*;
-use strandline::protocol::messages::init_producer_id::InitProducerIdRequest;
-use strandline::protocol::messages::join_group::JoinGroupRequest;
-use strandline::protocol::messages::list_groups::ListGroupsRequest;
-use strandline::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline::protocol::messages::offset_commit::*;
-use strandline::protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::messages::txn_offset_commit::*;
-use strandline::protocol::messages::unregister_broker::UnregisterBrokerRequest;
-use strandline::protocol::messages::unregister_controller::UnregisterControllerRequest;
-use strandline::protocol::messages::{ForRequest, for_api};
-use strandline::protocol::primitives::Seed;
-use strandline::protocol::{
+use strandline_broker::{Broker, BrokerOptions, Connection, Listener, Reply};
+use strandline_common::clock::SystemClock;
+use strandline_common::principal::Principal;
+use strandline_common::transport::Tcp;
+use strandline_config::Values;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
+use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use strandline_protocol::messages::add_partitions_to_txn::*;
+use strandline_protocol::messages::add_raft_voter::AddRaftVoterRequest;
+use strandline_protocol::messages::alter_partition_reassignments::AlterPartitionReassignmentsRequest;
+use strandline_protocol::messages::alter_replica_log_dirs::*;
+use strandline_protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
+use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
+use strandline_protocol::messages::delete_records::*;
+use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use strandline_protocol::messages::describe_acls::DescribeAclsRequest;
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
+use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
+use strandline_protocol::messages::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
+use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
+use strandline_protocol::messages::elect_leaders::ElectLeadersRequest;
+use strandline_protocol::messages::end_txn::EndTxnRequest;
+use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::heartbeat::HeartbeatRequest;
+use strandline_protocol::messages::incremental_alter_configs::*;
+use strandline_protocol::messages::init_producer_id::InitProducerIdRequest;
+use strandline_protocol::messages::join_group::JoinGroupRequest;
+use strandline_protocol::messages::list_groups::ListGroupsRequest;
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::messages::offset_commit::*;
+use strandline_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::messages::txn_offset_commit::*;
+use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
+use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
+use strandline_protocol::messages::{ForRequest, for_api};
+use strandline_protocol::primitives::Seed;
+use strandline_protocol::{
     ApiKey, ErrorCode, Message, Records, Request, Str, decode_response, encode_request, refusal,
 };
 
@@ -130,11 +130,11 @@ impl Server {
         let words: Vec<&str> = right.split(' ').collect();
         let [operation, kind, name] = words[..] else { panic!("{right}") };
         let creation = AclCreation {
-            resource_type: kind.parse::<strandline::protocol::acl::ResourceKind>().unwrap() as i8,
+            resource_type: kind.parse::<strandline_protocol::acl::ResourceKind>().unwrap() as i8,
             resource_name: name.into(),
             principal: format!("User:{user}").into(),
             host: "*".into(),
-            operation: operation.parse::<strandline::protocol::acl::Operation>().unwrap() as i8,
+            operation: operation.parse::<strandline_protocol::acl::Operation>().unwrap() as i8,
             permission_type: 3,
             ..Default::default()
         };

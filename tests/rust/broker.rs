@@ -1,13 +1,13 @@
 //! A broker in this process, tested over TCP with plain requests.
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
-use strandline::record::{BatchBuilder, BatchOptions, batches};
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::clock::{Clock, ManualClock};
-use strandline::log::checkpoint;
-use strandline::log::fs::memory::{MemoryFs, choices};
-use strandline::log::fs::{FileSystem, read_file};
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::delete_topics::DeleteTopicsRequest;
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::offset_commit::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_log::checkpoint;
+use strandline_log::fs::memory::{MemoryFs, choices};
+use strandline_log::fs::{FileSystem, read_file};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use strandline::protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use strandline::record::{BatchBuilder, BatchOptions, batches};
+use strandline_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use crate::wire::Wire;
 

@@ -6,12 +6,12 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use strandline::log::AbortedTxn;
-use strandline::log::producer_snapshot;
-use strandline::log::producer_state::{ProducerBatch, ProducerStates};
-use strandline::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline::protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
-use strandline::record::{
+use strandline_log::AbortedTxn;
+use strandline_log::producer_snapshot;
+use strandline_log::producer_state::{ProducerBatch, ProducerStates};
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
+use strandline_record::{
     Batch, BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, ProducerState, TimestampType,
 };
 use tempfile::TempDir;

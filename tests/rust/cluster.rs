@@ -7,24 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use strandline::client::Connector;
-use strandline::client::admin::{Admin, topics::NewTopic};
-use strandline::client::consumer::Consumer;
-use strandline::client::network::MetadataScope;
-use strandline::client::producer::{Producer, Record};
-use strandline::cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
-use strandline::common::clock::{SharedClock, SystemClock};
-use strandline::common::ids::NodeId;
-use strandline::common::transport::Tcp;
-use strandline::config::{Scope, Values};
-use strandline::controller::Applied;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::metadata::MetadataRecord;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::metadata::MetadataRequest;
-use strandline::record::batches;
-use strandline::security::Security;
+use strandline_admin::{Admin, topics::NewTopic};
+use strandline_client::Connector;
+use strandline_client::consumer::Consumer;
+use strandline_client::producer::{Producer, Record};
+use strandline_cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
+use strandline_common::clock::{SharedClock, SystemClock};
+use strandline_common::ids::NodeId;
+use strandline_common::transport::Tcp;
+use strandline_config::{Scope, Values};
+use strandline_controller::Applied;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::MetadataRecord;
+use strandline_network::MetadataScope;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::metadata::MetadataRequest;
+use strandline_record::batches;
+use strandline_security::Security;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -117,7 +117,7 @@ impl Shore {
 
     /// Those that take themselves for the active controller.
     fn controllers(&self) -> Vec<NodeId> {
-        let leads = |broker: &&Arc<strandline::broker::Broker>| broker.controller().leader().borrow().is_us;
+        let leads = |broker: &&Arc<strandline_broker::Broker>| broker.controller().leader().borrow().is_us;
         self.cluster.running().iter().filter(leads).map(|broker| broker.node().id).collect()
     }
 

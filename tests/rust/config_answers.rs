@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use strandline::protocol::messages::describe_configs::{
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use strandline_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
 };
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::messages::list_config_resources::ListConfigResourcesRequest;
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::internal_topics::{on_one_broker, on_one_broker_with};
 use crate::nodes::{Node, until};

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::clock::{ManualClock, SystemClock};
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use strandline::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline::protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use strandline::protocol::messages::list_groups::ListGroupsRequest;
-use strandline::protocol::messages::offset_commit::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::clock::{ManualClock, SystemClock};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use strandline_protocol::messages::list_groups::ListGroupsRequest;
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use strandline::protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use strandline::protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use strandline_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

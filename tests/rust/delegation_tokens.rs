@@ -3,18 +3,18 @@
 //! The rules of a token's life are tested beside `metadata/plan/delegation_tokens.rs`, and logins in
 //! `tests/python/security/test_delegation_tokens.py`.
 
-use strandline::common::principal::Principal;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::protocol::messages::create_delegation_token::{
+use strandline_common::principal::Principal;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_protocol::messages::create_delegation_token::{
     CreatableRenewers, CreateDelegationTokenRequest, CreateDelegationTokenResponse,
 };
-use strandline::protocol::messages::describe_delegation_token::{
+use strandline_protocol::messages::describe_delegation_token::{
     DescribeDelegationTokenOwner, DescribeDelegationTokenRequest, DescribeDelegationTokenResponse,
 };
-use strandline::protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
-use strandline::protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
-use strandline::protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
-use strandline::protocol::{ErrorCode, Message, decode_response, encode_request};
+use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
+use strandline_protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
+use strandline_protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
+use strandline_protocol::{ErrorCode, Message, decode_response, encode_request};
 
 use crate::authorization::{AUTHORIZER, Client, Server};
 

@@ -3,11 +3,11 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use strandline::broker::served_apis;
-use strandline::client::doctor::Code;
-use strandline::common::metrics::table;
-use strandline::config::docs::{markdown, without_effect};
-use strandline::config::{Scope, names};
+use strandline_admin::doctor::Code;
+use strandline_broker::served_apis;
+use strandline_config::docs::{markdown, without_effect};
+use strandline_config::{Scope, names};
+use strandline_metrics::table;
 
 /// Returns the table of APIs, ordered by key.
 fn apis() -> String {

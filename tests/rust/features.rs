@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use strandline::client::network::MetadataScope;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use strandline::protocol::messages::update_features::{
-    FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse,
-};
+use strandline_network::MetadataScope;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use strandline_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse};
 
 use crate::cluster::{Shore, numbers, run};
 

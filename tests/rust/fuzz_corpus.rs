@@ -14,15 +14,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use strandline::config::{Scope, Values, all, properties};
-use strandline::protocol::messages::{ForRequest, for_api};
-use strandline::protocol::primitives::Seed;
-use strandline::protocol::{ApiKey, Message, Request, decode_request_header, decode_response, encode_request};
-use strandline::protocol::{Str, Wire, encode_response};
-use strandline::record::builder::ProducerState;
-use strandline::record::{
-    BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, TimestampType, batches,
-};
+use strandline_config::{Scope, Values, all, properties};
+use strandline_protocol::messages::{ForRequest, for_api};
+use strandline_protocol::primitives::Seed;
+use strandline_protocol::{ApiKey, Message, Request, decode_request_header, decode_response, encode_request};
+use strandline_protocol::{Str, Wire, encode_response};
+use strandline_record::builder::ProducerState;
+use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, TimestampType, batches};
 
 /// Targets, then names, then bytes.
 type Corpus = BTreeMap<&'static str, BTreeMap<String, Vec<u8>>>;
@@ -126,8 +124,8 @@ fn record(corpus: &mut Corpus) {
 
 /// A batch's header before another body. The CRC is not mended: the fuzzers do not ask for it.
 fn with_body(batch: &[u8], codec: Codec, body: &[u8]) -> Vec<u8> {
-    let mut bytes = [&batch[..strandline::record::HEADER_LEN], body].concat();
-    let length = (bytes.len() - strandline::record::LOG_OVERHEAD) as i32;
+    let mut bytes = [&batch[..strandline_record::HEADER_LEN], body].concat();
+    let length = (bytes.len() - strandline_record::LOG_OVERHEAD) as i32;
     bytes[8..12].copy_from_slice(&length.to_be_bytes());
     bytes[22] = (bytes[22] & !7) | codec.id();
     bytes

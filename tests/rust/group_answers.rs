@@ -1,16 +1,16 @@
 //! Error responses about groups, which Kafka's tools and clients depend on.
 
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
-use strandline::protocol::messages::describe_groups::DescribeGroupsRequest;
-use strandline::protocol::messages::offset_commit::{
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
+use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use strandline::protocol::messages::offset_delete::OffsetDeleteRequest;
-use strandline::protocol::messages::share_group_describe::ShareGroupDescribeRequest;
-use strandline::protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
-use strandline::protocol::messages::streams_group_describe::StreamsGroupDescribeRequest;
-use strandline::protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use strandline_protocol::messages::offset_delete::OffsetDeleteRequest;
+use strandline_protocol::messages::share_group_describe::ShareGroupDescribeRequest;
+use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use strandline_protocol::messages::streams_group_describe::StreamsGroupDescribeRequest;
+use strandline_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 
 use crate::internal_topics::on_one_broker;
 use crate::wire::Wire;

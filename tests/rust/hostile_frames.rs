@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tracing_subscriber::fmt::MakeWriter;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::log::fs::memory::MemoryFs;
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline::protocol::primitives::{Entropy, Seed};
-use strandline::protocol::{ApiKey, ErrorCode};
-use strandline::record::{BatchBuilder, BatchOptions, Codec, Compression};
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::primitives::{Entropy, Seed};
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 
 use crate::alone::{Held, alone};
 use crate::wire::{Wire, batch};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
-use strandline::protocol::messages::offset_commit::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use tokio::runtime::Runtime;
@@ -84,7 +84,7 @@ fn a_request_that_creates_an_internal_topic_may_choose_some_settings() {
 /// Returns the numbers of replicas and of in-sync replicas that partitions of the offsets topic have.
 fn replicas(node: &Node) -> (BTreeSet<usize>, BTreeSet<usize>) {
     let topic = metadata(&mut node.wire(), OFFSETS);
-    let count = |nodes: fn(&strandline::protocol::messages::metadata::MetadataResponsePartition) -> &Vec<i32>| {
+    let count = |nodes: fn(&strandline_protocol::messages::metadata::MetadataResponsePartition) -> &Vec<i32>| {
         topic.partitions.iter().map(|partition| nodes(partition).len()).collect()
     };
     (count(|partition| &partition.replica_nodes), count(|partition| &partition.isr_nodes))

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use strandline::common::log_levels::{PARTS, logger_of};
+use strandline_common::log_levels::{PARTS, logger_of};
 
 use super::sources::Source;
 
@@ -43,7 +43,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "src/log/fs/real.rs",
             "src/log/fs/windows.rs",
             "src/security/files.rs",
-            "src/python/",
+            "src/python",
         ],
         instead: "take `now` as an argument, or wait on a common::clock::Clock",
         open_to_tests: false,
@@ -88,7 +88,7 @@ const UNSAFE: &[&str] = &[
     "src/security/kerberos/library.rs",
     "src/security/kerberos/loader.rs",
     "src/cli/os/windows.rs",
-    "src/python/",
+    "src/python",
 ];
 
 /// The modules and their layers, from the table in `src/lib.rs`.
@@ -207,10 +207,10 @@ fn the_broker_and_the_client_build_without_each_other() {
 #[test]
 fn every_part_that_logs_has_a_logger() {
     let logs = |source: &Source| source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing");
-    let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::")));
+    let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::").replace('-', "_")));
     let loggers: Vec<String> = read("src").iter().filter(|source| logs(source)).map(logger).collect();
     let parts: BTreeSet<&str> = loggers.iter().filter_map(|logger| logger.split("::").nth(1)).collect();
-    assert_eq!(parts, PARTS.iter().copied().chain(["python"]).collect(), "common::log_levels::PARTS");
+    assert_eq!(parts, PARTS.iter().copied().chain(["source"]).collect(), "common::log_levels::PARTS");
 }
 
 #[test]

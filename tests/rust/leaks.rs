@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::runtime::{Builder, Runtime};
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::log::fs::memory::MemoryFs;
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_log::fs::memory::MemoryFs;
 
 use crate::alone::{Held, alone};
 use crate::wire::{Wire, batch};

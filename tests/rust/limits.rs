@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::log::fs::memory::MemoryFs;
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::{ErrorCode, encode_request};
+use strandline_protocol::{ErrorCode, encode_request};
 
 use crate::wire::Wire;
 

@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use strandline::cluster::{BoundBroker, BrokerSettings, RunningBroker};
-use strandline::common::transport::{BoxStream, Listener, Pending, Tcp, Transport};
-use strandline::controller::Voter;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::describe_cluster::DescribeClusterRequest;
-use strandline::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use strandline::protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
-use strandline::protocol::messages::sasl_handshake::SaslHandshakeRequest;
+use strandline_cluster::{BoundBroker, BrokerSettings, RunningBroker};
+use strandline_common::transport::{BoxStream, Listener, Pending, Tcp, Transport};
+use strandline_controller::Voter;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use strandline_protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
+use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
 
 use crate::cluster::run;
 use crate::nodes::{CLUSTER, free_port};

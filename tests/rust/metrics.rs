@@ -7,18 +7,18 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::metrics::table::Metric;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::get_telemetry_subscriptions::GetTelemetrySubscriptionsRequest;
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_metrics::table::Metric;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::get_telemetry_subscriptions::GetTelemetrySubscriptionsRequest;
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::messages::offset_commit::{
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use strandline::protocol::messages::push_telemetry::PushTelemetryRequest;
+use strandline_protocol::messages::push_telemetry::PushTelemetryRequest;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use strandline::log::fs::RealFs;
-use strandline::log::meta_properties::MetaProperties;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::describe_cluster::DescribeClusterRequest;
-use strandline::protocol::messages::describe_quorum::{
+use strandline_log::fs::RealFs;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, PartitionData, PartitionQuorum, ReplicaState, TopicData,
 };
 use tempfile::TempDir;
@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// Returns the id of the node's log dir.
-    pub(crate) fn directory_id(&self) -> strandline::common::ids::Uuid {
+    pub(crate) fn directory_id(&self) -> strandline_common::ids::Uuid {
         MetaProperties::read(RealFs::shared().as_ref(), &self.dir).unwrap().unwrap().directory_id
     }
 
@@ -293,7 +293,7 @@ impl Apart {
         let mut controllers: Vec<Node> = (101..=103).map(|id| Node::new(&folder, id, "controller", &[])).collect();
         let servers: Vec<String> = controllers.iter().map(Node::controller).collect();
         let servers = servers.join(",");
-        let directory = |id| strandline::common::ids::Uuid([id as u8; 16]);
+        let directory = |id| strandline_common::ids::Uuid([id as u8; 16]);
         let voters = controllers.iter().map(|node| format!("{}@{}:{}", node.id, node.controller(), directory(node.id)));
         let voters = voters.collect::<Vec<_>>().join(",");
         for node in &mut controllers {

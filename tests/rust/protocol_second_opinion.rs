@@ -5,9 +5,9 @@
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
 use kafka_protocol::protocol::Encodable;
-use strandline::protocol::messages::{ForRequest, for_api};
-use strandline::protocol::primitives::Seed;
-use strandline::protocol::{ApiKey, Message, Request};
+use strandline_protocol::messages::{ForRequest, for_api};
+use strandline_protocol::primitives::Seed;
+use strandline_protocol::{ApiKey, Message, Request};
 
 /// Reads bytes and writes them again with the other codec. The error says if it does not know the version.
 type Again = fn(theirs::ApiKey, &mut Bytes, i16) -> Result<BytesMut, String>;
@@ -83,7 +83,7 @@ fn headers_have_the_versions_that_they_say() {
 fn error_codes_have_the_names_that_they_say() {
     for code in -1..=200 {
         let Some(theirs) = kafka_protocol::error::ResponseError::try_from_code(code) else { continue };
-        let ours = strandline::protocol::ErrorCode::from_code(code);
+        let ours = strandline_protocol::ErrorCode::from_code(code);
         if theirs == kafka_protocol::error::ResponseError::Unknown(code) {
             continue;
         }
@@ -103,7 +103,7 @@ fn a_request_header_is_read_as_they_write_it() {
         let mut bytes = BytesMut::new();
         header.encode(&mut bytes, key.request_header_version(version)).unwrap();
         let bytes: Bytes = bytes.freeze();
-        let (ours, rest) = strandline::protocol::decode_request_header(bytes).unwrap();
+        let (ours, rest) = strandline_protocol::decode_request_header(bytes).unwrap();
         assert_eq!((ours.api_key, ours.api_version, ours.correlation_id), (key, version, 7));
         assert_eq!((ours.client_id.as_deref(), rest.remaining()), (Some("them"), 0));
     }

@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
-use strandline::cluster::{BoundBroker, BrokerSettings, RunningBroker};
-use strandline::common::ids::Uuid;
-use strandline::protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
-use strandline::protocol::messages::quorum_append::QuorumAppendRequest;
-use strandline::protocol::messages::quorum_snapshot::QuorumSnapshotRequest;
-use strandline::protocol::messages::quorum_vote::{QuorumTerm, QuorumVoteRequest, QuorumWay};
-use strandline::protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
-use strandline::protocol::{ErrorCode, Str};
+use strandline_cluster::{BoundBroker, BrokerSettings, RunningBroker};
+use strandline_common::ids::Uuid;
+use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
+use strandline_protocol::messages::quorum_append::QuorumAppendRequest;
+use strandline_protocol::messages::quorum_snapshot::QuorumSnapshotRequest;
+use strandline_protocol::messages::quorum_vote::{QuorumTerm, QuorumVoteRequest, QuorumWay};
+use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use strandline_protocol::{ErrorCode, Str};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use strandline::client::admin::topics::NewTopic;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
-use strandline::protocol::messages::delete_topics::DeleteTopicsRequest;
-use strandline::protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::{Records, Str};
+use strandline_admin::topics::NewTopic;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
+use strandline_protocol::messages::delete_topics::DeleteTopicsRequest;
+use strandline_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{Records, Str};
 
 use crate::cluster::{Shore, run};
 use crate::internal_topics::on_one_broker;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use strandline::client::admin::reassign::Reassignment;
-use strandline::client::admin::topics::NewTopic;
-use strandline::common::ids::{NodeId, TopicPartition};
-use strandline::log::fs::FileSystem;
-use strandline::metadata::image::PartitionImage;
-use strandline::protocol::ErrorCode;
+use strandline_admin::reassign::Reassignment;
+use strandline_admin::topics::NewTopic;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_log::fs::FileSystem;
+use strandline_metadata::image::PartitionImage;
+use strandline_protocol::ErrorCode;
 
 use crate::cluster::{PATIENCE, Shore, numbers, run};
 

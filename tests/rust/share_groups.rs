@@ -3,32 +3,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::clock::{ManualClock, SystemClock};
-use strandline::common::ids::Uuid;
-use strandline::protocol::ErrorCode;
-use strandline::protocol::messages::alter_share_group_offsets::{
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::clock::{ManualClock, SystemClock};
+use strandline_common::ids::Uuid;
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use strandline::protocol::messages::delete_groups::DeleteGroupsRequest;
-use strandline::protocol::messages::delete_share_group_offsets::{
+use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
+use strandline_protocol::messages::delete_share_group_offsets::{
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
 };
-use strandline::protocol::messages::describe_share_group_offsets::{
+use strandline_protocol::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::messages::share_acknowledge::{
+use strandline_protocol::messages::share_acknowledge::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
 };
-use strandline::protocol::messages::share_fetch::{
+use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, FetchPartition, FetchTopic, ShareFetchRequest, ShareFetchResponse,
 };
-use strandline::protocol::messages::share_group_describe::ShareGroupDescribeRequest;
-use strandline::protocol::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-use strandline::record::batches;
+use strandline_protocol::messages::share_group_describe::ShareGroupDescribeRequest;
+use strandline_protocol::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use strandline_record::batches;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

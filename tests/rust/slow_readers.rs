@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::common::clock::ManualClock;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::{ErrorCode, Request, encode_request};
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::clock::ManualClock;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::{ErrorCode, Request, encode_request};
 
 use crate::alone::{Held, alone};
 use crate::wire::Wire;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use tokio::runtime::Runtime;
 
-use strandline::cluster::{BrokerSettings, RunningBroker};
-use strandline::log::fs::FileSystem;
-use strandline::log::fs::faulty::{Breakage, DiskFault, Faults};
-use strandline::log::fs::memory::{Fault, MemoryFs, choices};
-use strandline::protocol::ErrorCode;
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::faulty::{Breakage, DiskFault, Faults};
+use strandline_log::fs::memory::{Fault, MemoryFs, choices};
+use strandline_protocol::ErrorCode;
 
 use crate::wire::{Wire, batch};
 

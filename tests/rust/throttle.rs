@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline::client::admin::configs::{Alteration, Resource};
-use strandline::client::admin::topics::NewTopic;
-use strandline::client::producer::{Producer, Record};
-use strandline::common::clock::{Clock, ManualClock};
-use strandline::common::ids::{NodeId, Offset, TopicPartition};
+use strandline_admin::configs::{Alteration, Resource};
+use strandline_admin::topics::NewTopic;
+use strandline_client::producer::{Producer, Record};
+use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
 
 use crate::cluster::{PATIENCE, Shore, run};
 

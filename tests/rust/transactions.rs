@@ -6,27 +6,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline::client::network::MetadataScope;
-use strandline::client::offsets::{CommittedOffset, Committer};
-use strandline::client::producer::{Producer, Record};
-use strandline::common::clock::SystemClock;
-use strandline::common::ids::{NodeId, TopicPartition};
-use strandline::protocol::messages::describe_transactions::DescribeTransactionsRequest;
-use strandline::protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline::protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use strandline::protocol::messages::list_transactions::ListTransactionsRequest;
-use strandline::protocol::messages::offset_fetch::{
+use strandline_client::producer::{Producer, Record};
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::MetadataScope;
+use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
+use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use strandline_protocol::messages::list_transactions::ListTransactionsRequest;
+use strandline_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::messages::txn_offset_commit::{
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use strandline::protocol::{ErrorCode, Records};
-use strandline::record::builder::ProducerState;
-use strandline::record::{BatchBuilder, BatchOptions, batches};
+use strandline_protocol::{ErrorCode, Records};
+use strandline_record::builder::ProducerState;
+use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use crate::cli::answer;
 use crate::cluster::{PATIENCE, Shore, numbers, run};
@@ -306,7 +306,7 @@ async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
     while values.len() < count {
         for batch in consumer.poll(None, Duration::from_secs(1)).await.unwrap().batches {
             let value =
-                |record: strandline::record::RecordView<'_>| String::from_utf8(record.value.unwrap().to_vec()).unwrap();
+                |record: strandline_record::RecordView<'_>| String::from_utf8(record.value.unwrap().to_vec()).unwrap();
             values.extend(batch.records().map(value));
         }
     }

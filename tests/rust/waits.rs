@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use strandline::metadata::records::PartitionChangeRecord;
-use strandline::metadata::{Image, MetadataRecord};
+use strandline_metadata::records::PartitionChangeRecord;
+use strandline_metadata::{Image, MetadataRecord};
 use tokio::sync::oneshot;
 
 use crate::cluster::{PATIENCE, Shore, run};

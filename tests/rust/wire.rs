@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::produce::{
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
 };
-use strandline::protocol::{ErrorCode, Records, Request, decode_response, encode_request};
-use strandline::record::{BatchBuilder, BatchOptions, batches};
+use strandline_protocol::{ErrorCode, Records, Request, decode_response, encode_request};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 /// No response takes this long. A test that waits for one fails instead of hanging.
 const PATIENCE: Duration = Duration::from_secs(30);

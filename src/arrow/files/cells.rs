@@ -49,7 +49,7 @@ impl Decimal {
 }
 
 /// The largest number of cells that are odd among the others of their column. With more, the others are no rule.
-const MOST_ODD: u64 = 8;
+const MAX_ODD: u64 = 8;
 
 /// What programs write into the cells of numbers that they lack, besides nothing.
 const MISSING: [&str; 22] = [
@@ -131,7 +131,7 @@ impl Seen {
         let is_word = !has_digit(cell);
         self.words += u64::from(is_word);
         // A column of texts stays one.
-        if self.texts <= MOST_ODD {
+        if self.texts <= MAX_ODD {
             match (Decimal::Point.number(cell), Decimal::Comma.number(cell)) {
                 (None, None) => {
                     self.texts += 1;
@@ -145,12 +145,12 @@ impl Seen {
                 (Some(_), Some(_)) => {}
             }
         }
-        is_word && self.words <= MOST_ODD
+        is_word && self.words <= MAX_ODD
     }
 
     /// Returns whether a cell is a word in a column where several cells begin with digits, and few do not.
     pub(super) fn is_odd(&self, cell: &str) -> bool {
-        let has_digits = self.words <= MOST_ODD && self.cells >= 2 + self.words;
+        let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
         has_digits && !cell.is_empty() && !has_digit(cell) && !is_missing(cell)
     }
 
@@ -171,7 +171,7 @@ impl Seen {
         self.cells -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
         let is_text = Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_none();
-        self.texts -= u64::from(is_text && self.texts <= MOST_ODD);
+        self.texts -= u64::from(is_text && self.texts <= MAX_ODD);
         self.first_texts.retain(|odd| odd.row != row);
     }
 
@@ -214,7 +214,7 @@ impl Seen {
 
     /// Returns the cell because of which a column of numbers is text: a few are no numbers.
     pub(super) fn exception(&self) -> Option<&Odd> {
-        let is_rare = self.texts <= MOST_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
+        let is_rare = self.texts <= MAX_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
         self.first_texts.first().filter(|_| is_rare)
     }
 }

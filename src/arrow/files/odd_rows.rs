@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use super::cells::is_missing;
 
 /// How many rows below the names may be no records.
-const MOST_UNITS: usize = 2;
+const MAX_UNITS: usize = 2;
 /// How many rows at the end may be no records.
-const MOST_TOTALS: usize = 8;
+const MAX_TOTALS: usize = 8;
 
 /// Units that people write below the names of columns. Others have a sign such as `°`, or are in brackets.
 const UNITS: [&str; 44] = [
@@ -41,10 +41,10 @@ pub(super) struct OddRows {
 impl OddRows {
     pub(super) fn add<'a>(&mut self, row: u64, line: u64, cells: impl Iterator<Item = &'a str>) {
         let odd = OddRow { row, line, cells: cells.map(str::to_owned).collect() };
-        if row < MOST_UNITS as u64 {
+        if row < MAX_UNITS as u64 {
             return self.first.push(odd);
         }
-        if self.last.len() == MOST_TOTALS {
+        if self.last.len() == MAX_TOTALS {
             self.last.pop_front();
         }
         self.last.push_back(odd);

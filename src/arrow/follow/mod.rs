@@ -20,11 +20,12 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use futures_util::future::BoxFuture;
 use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
-use strandline_client::network::MetadataScope;
-use strandline_client::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_network::MetadataScope;
+use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
 use self::gathered::{Gathered, Limits};
@@ -162,73 +163,79 @@ impl Follow {
     /// # Errors
     /// A record that cannot be decoded, which every call then reports; errors of the consumer's poll; the deletion of
     /// the topic.
-    pub async fn next(&mut self, timeout: Option<Duration>) -> Result<Option<RecordBatch>, ScanError> {
-        if self.commits {
-            self.commit_quietly().await?;
-        }
-        self.given_up();
-        let deadline = timeout.map(|timeout| self.now() + timeout);
-        loop {
-            self.place().await?;
-            if let Some(start) = self.start {
-                self.gathered.begin_at(start, &mut self.begun);
+    pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
+        Box::pin(async move {
+            if self.commits {
+                self.commit_quietly().await?;
             }
-            let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
-            if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
-                return Ok(None);
-            }
-            let now = self.now();
-            let waits = self.gathered.waits(self.limits, now);
-            let left = deadline.map(|deadline| deadline.saturating_sub(now));
-            let due = waits == Some(Duration::ZERO) || (waits.is_some() && !self.going.is_empty());
-            if due || (waits.is_some() && left == Some(Duration::ZERO)) {
-                let of_keys = self.shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
-                for schemas in self.shape.schemas.iter().chain(of_keys) {
-                    schemas.load(&self.gathered.batches).await?;
+            self.given_up();
+            let deadline = timeout.map(|timeout| self.now() + timeout);
+            loop {
+                self.place().await?;
+                if let Some(start) = self.start {
+                    self.gathered.begin_at(start, &mut self.begun);
                 }
-                return self.hand_out().map(Some);
-            }
-            let age = self.consumer.network().age();
-            let fresh = self.consumer.network().config().metadata_max_age.saturating_sub(age);
-            if fresh.is_zero() && self.consumer.config().group_id.is_none() {
-                self.refresh().await;
-            }
-            let wait = [waits, left].into_iter().flatten().fold(LOOK, Duration::min);
-            let wait = wait.min(fresh.max(Duration::from_millis(100)));
-            let room = self.limits.batch_rows - self.gathered.rows;
-            let Polled { events, batches } = match self.consumer.poll(Some(room), wait).await {
-                Err(ClientError::NoOffset(name)) => {
-                    self.look_at_topic()?;
-                    return Err(self.overtaken(name).await);
+                let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
+                if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
+                    return Ok(None);
                 }
-                polled => polled?,
-            };
-            let now = self.now();
-            batches.into_iter().for_each(|batch| self.gathered.push(batch, now));
-            events.into_iter().for_each(|event| self.rebalanced(event));
-            self.look_at_topic()?;
-            if left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
-                return Ok(None);
+                let now = self.now();
+                let waits = self.gathered.waits(self.limits, now);
+                let left = deadline.map(|deadline| deadline.saturating_sub(now));
+                let due = waits == Some(Duration::ZERO) || (waits.is_some() && !self.going.is_empty());
+                if due || (waits.is_some() && left == Some(Duration::ZERO)) {
+                    let of_keys = self.shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
+                    for schemas in self.shape.schemas.iter().chain(of_keys) {
+                        schemas.load(&self.gathered.batches).await?;
+                    }
+                    return self.hand_out().map(Some);
+                }
+                let age = self.consumer.network().age();
+                let fresh = self.consumer.network().config().metadata_max_age.saturating_sub(age);
+                if fresh.is_zero() && self.consumer.config().group_id.is_none() {
+                    self.refresh().await;
+                }
+                let wait = [waits, left].into_iter().flatten().fold(LOOK, Duration::min);
+                let wait = wait.min(fresh.max(Duration::from_millis(100)));
+                let room = self.limits.batch_rows - self.gathered.rows;
+                let Polled { events, batches } = match self.consumer.poll(Some(room), wait).await {
+                    Err(ClientError::NoOffset(name)) => {
+                        self.look_at_topic()?;
+                        return Err(self.overtaken(name).await);
+                    }
+                    polled => polled?,
+                };
+                let now = self.now();
+                batches.into_iter().for_each(|batch| self.gathered.push(batch, now));
+                events.into_iter().for_each(|event| self.rebalanced(event));
+                self.look_at_topic()?;
+                if left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
+                    return Ok(None);
+                }
             }
-        }
+        })
     }
 
     /// Commits the offsets of the returned rows for the group.
     ///
     /// # Errors
     /// The errors of [`Consumer::commit`].
-    pub async fn commit(&mut self) -> Result<(), ScanError> {
-        let given = self.given.clone();
-        if !given.is_empty() || self.consumer.config().group_id.is_none() {
-            self.consumer.commit(Some(given)).await?;
-        }
-        self.given.clear();
-        Ok(())
+    pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ScanError>> {
+        Box::pin(async move {
+            let given = self.given.clone();
+            if !given.is_empty() || self.consumer.config().group_id.is_none() {
+                self.consumer.commit(Some(given)).await?;
+            }
+            self.given.clear();
+            Ok(())
+        })
     }
 
     /// Leaves the group, and closes all connections; the offsets of the last batch are not committed.
-    pub async fn close(&mut self, within: Duration) {
-        self.consumer.close(within).await;
+    pub fn close(&mut self, within: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.consumer.close(within).await;
+        })
     }
 
     fn now(&self) -> Duration {

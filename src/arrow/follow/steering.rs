@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use strandline_client::ClientError;
 use strandline_client::consumer::RebalanceEvent;
-use strandline_client::offsets::{CommittedOffset, Committer, LATEST};
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::{CommittedOffset, Committer, LATEST};
 
 use super::Follow;
 

@@ -39,11 +39,11 @@ pub(super) struct Noted {
 }
 
 /// The largest number of fields without a column that are counted.
-const MOST_LEFT_OUT: usize = 1_000;
+const MAX_LEFT_OUT: usize = 1_000;
 
 /// Counts a field without a column that `count` records have.
 pub(crate) fn count(left_out: &mut BTreeMap<String, u64>, field: String, count: u64) {
-    if left_out.len() < MOST_LEFT_OUT || left_out.contains_key(&field) {
+    if left_out.len() < MAX_LEFT_OUT || left_out.contains_key(&field) {
         *left_out.entry(field).or_default() += count;
     }
 }

@@ -30,7 +30,7 @@ use super::types::{Around, field, joined, joined_fields, list, map, marked, name
 /// has that name, and otherwise empty.
 pub(super) const BRANCH: &str = "avro.branch";
 /// The largest fixed type whose column has a fixed size, which nulls take too.
-const MOST_FIXED: usize = 1024;
+const MAX_FIXED: usize = 1024;
 
 /// A type of a schema.
 type Of<'a> = (&'a AvroSchema, TypeId);
@@ -166,7 +166,7 @@ fn plain(kind: &Kind) -> DataType {
         Kind::Float => DataType::Float32,
         Kind::Double => DataType::Float64,
         Kind::String => DataType::Utf8,
-        Kind::Fixed(fixed) if (1..=MOST_FIXED).contains(&fixed.size) => DataType::FixedSizeBinary(fixed.size as i32),
+        Kind::Fixed(fixed) if (1..=MAX_FIXED).contains(&fixed.size) => DataType::FixedSizeBinary(fixed.size as i32),
         Kind::Bytes | Kind::Fixed(_) => DataType::Binary,
         Kind::Enum(_) => names(),
         _ => DataType::Null,

@@ -27,7 +27,7 @@ const FLATTENED: &str =
     "it has op, but neither before nor after: read flattened changes with value=\"json\" or \"schema\"";
 /// How deep types are followed into each other, and how many of them.
 const MAX_DEPTH: usize = 50;
-const MOST_TYPES: usize = 100_000;
+const MAX_TYPES: usize = 100_000;
 
 /// A type of Kafka Connect.
 #[derive(Debug, Clone, Default)]
@@ -64,7 +64,7 @@ impl Connect {
 
     /// Returns the type of the rows in a schema of `JsonSchemaConverter`.
     pub(super) fn of_json_schema(schema: &JsonSchema) -> Connect {
-        Connect::of_node(schema, schema.root(), 0, &mut { MOST_TYPES }).row()
+        Connect::of_node(schema, schema.root(), 0, &mut { MAX_TYPES }).row()
     }
 
     fn of_node(schema: &JsonSchema, node: Node<'_>, depth: usize, left: &mut usize) -> Connect {

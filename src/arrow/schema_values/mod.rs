@@ -87,7 +87,7 @@ use super::modes::Inferred;
 use super::{ScanError, SendError};
 
 /// How many bytes the cells of one record batch may take besides the bytes of the values.
-const MOST_GROWN: usize = 1 << 30;
+const MAX_GROWN: usize = 1 << 30;
 
 /// How rows become values with a schema.
 pub(super) trait WritesRows: std::fmt::Debug + Send + Sync {
@@ -235,7 +235,7 @@ impl SchemaBuilder {
     #[inline]
     fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
         self.grown += self.width;
-        if self.grown > MOST_GROWN {
+        if self.grown > MAX_GROWN {
             let sentence = "the columns of one record batch would take more than 1 GiB: select fewer of them";
             self.failed.get_or_insert_with(|| ScanError::Invalid(sentence.to_owned()));
             return;

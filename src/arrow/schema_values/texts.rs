@@ -7,7 +7,7 @@ use super::decoded::Decoded;
 use super::types::per_second;
 
 /// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
-const MOST_DECIMAL: usize = 1024;
+const MAX_DECIMAL: usize = 1024;
 
 /// Writes a text, with quotes unless it is the whole value.
 pub(super) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
@@ -36,7 +36,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 
 /// Returns a decimal from its unscaled number, which is big-endian in two's complement.
 pub(super) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
-    if bytes.len() > MOST_DECIMAL || scale.unsigned_abs() > MOST_DECIMAL as u64 {
+    if bytes.len() > MAX_DECIMAL || scale.unsigned_abs() > MAX_DECIMAL as u64 {
         return Err("a decimal has more than 1024 bytes, or a scale above 1024");
     }
     let is_negative = bytes.first().is_some_and(|first| first & 0x80 != 0);

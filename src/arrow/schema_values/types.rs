@@ -29,7 +29,7 @@ pub(super) const MAX_DIGITS: u8 = 38;
 /// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
 const MAX_DEPTH: usize = 58;
 /// How many columns a schema gets by using types again, and what a type within itself counts for.
-const MOST_REPEATED: usize = 20_000;
+const MAX_REPEATED: usize = 20_000;
 const RECURSION: usize = 100;
 
 /// The types around the one whose column is being made. A type within itself has no end, and types that each contain
@@ -43,7 +43,7 @@ pub(super) struct Around<T> {
 
 impl<T: Eq + Hash + Copy> Around<T> {
     pub(super) fn new() -> Around<T> {
-        Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MOST_REPEATED }
+        Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
     }
 
     /// Returns the column that `make` makes for a type with this many fields.

@@ -18,7 +18,7 @@ use super::types::flat;
 use super::write_cells::{bytes, decimal, double, float, integer, is_null, item_of, pair_of, within};
 
 /// How many values the default of a field may have. Records may have themselves as their default.
-const MOST_DEFAULT: usize = 500;
+const MAX_DEFAULT: usize = 500;
 
 /// How a cell is written.
 #[derive(Debug)]
@@ -205,7 +205,7 @@ impl<'a> Compiler<'a> {
             let Some(index) = by_name.remove(&field.name) else {
                 let mut bytes = Vec::new();
                 let default = field.default.as_ref().unwrap_or(&Value::Null);
-                put_default(schema, field.schema, default, &mut bytes, &mut { MOST_DEFAULT }).map_err(|problem| {
+                put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT }).map_err(|problem| {
                     let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
                     Misfit::Field(format!(
                         "field {:?} of {name} has no column and {problem}: add the column",

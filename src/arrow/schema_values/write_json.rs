@@ -42,7 +42,7 @@ use crate::encoders::JSON;
 use crate::json::raw;
 
 /// How many parts of a schema are looked at for one value, by references and choices.
-pub(super) const MOST_PARTS: usize = 1000;
+pub(super) const MAX_PARTS: usize = 1000;
 
 /// How rows become values with a JSON Schema.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ fn is_nested(parts: &[Node<'_>]) -> bool {
 /// Returns a part of a schema with those that its references and choices lead to.
 pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
     let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
-    while let Some(node) = found.get(at).copied().filter(|_| found.len() < MOST_PARTS) {
+    while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
         let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
         found.extend(target.filter(|target| targets.insert(address(target.value))));
         let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value[keyword].as_array());

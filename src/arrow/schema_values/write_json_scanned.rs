@@ -22,7 +22,7 @@ use super::json_marks::{Mark, only_value};
 use super::json_values::is_json;
 use super::types::{by_name, flat};
 use super::write_cells::item_of;
-use super::write_json::{MOST_PARTS, parts, types};
+use super::write_json::{MAX_PARTS, parts, types};
 use crate::encoders::JSON;
 use crate::json::raw;
 
@@ -135,7 +135,7 @@ impl<'a> Texts<'a> {
 
 /// Returns the schemas that `get` finds in the parts of these.
 fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value) -> Vec<&'a Value>) -> Vec<Node<'a>> {
-    let all = nodes.iter().flat_map(|node| parts(schema, *node)).take(MOST_PARTS);
+    let all = nodes.iter().flat_map(|node| parts(schema, *node)).take(MAX_PARTS);
     all.flat_map(|part| get(part.value).into_iter().map(move |value| Node { value, ..part })).collect()
 }
 

@@ -39,7 +39,7 @@ pub use positions::{GroupPositions, write_positions};
 /// How many files stay open.
 const MAX_OPEN_FILES: usize = 64;
 /// How often time-outs may follow from earlier ones.
-const MOST_ROUNDS: usize = 1_000;
+const MAX_ROUNDS: usize = 1_000;
 
 /// Why a copy cannot be settled.
 #[derive(Debug, thiserror::Error)]
@@ -306,7 +306,7 @@ impl<'a> Settling<'a> {
     ) -> Result<(), SettleError> {
         let now = self.now;
         let mut steps = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
-        for _ in 0..MOST_ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             while let Some(step) = steps.pop() {
                 for write in step.writes {
                     if !write.is_empty() {

@@ -18,7 +18,7 @@
 //! waiting.
 //!
 //! A session outlives the request that created it, so it owns its topic names instead of slices of a frame. All
-//! sessions together hold at most [`MOST_PARTITIONS`] partitions. Beyond that, consumers send full requests.
+//! sessions together hold at most [`MAX_PARTITIONS`] partitions. Beyond that, consumers send full requests.
 //!
 //! Nothing in this module reads a log or waits.
 
@@ -35,7 +35,7 @@ use strandline_replica::Waiter;
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 
 /// How many partitions all sessions together may hold at most.
-const MOST_PARTITIONS: usize = 1_000_000;
+const MAX_PARTITIONS: usize = 1_000_000;
 
 /// A topic as a fetch request identifies it: by id from version 13 on, by name before.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -198,7 +198,7 @@ pub(crate) struct FetchSessions {
 impl FetchSessions {
     /// Creates a cache of `slots` sessions.
     pub(crate) fn new(slots: usize) -> FetchSessions {
-        FetchSessions { slots, most_partitions: MOST_PARTITIONS, cache: Mutex::default() }
+        FetchSessions { slots, most_partitions: MAX_PARTITIONS, cache: Mutex::default() }
     }
 
     /// Accepts a request: applies its changes to the session, and returns the partitions to read.

@@ -25,7 +25,7 @@ use crate::fetching::fetch_session::{SentOffsets, Target};
 /// A session that was idle this long may be evicted.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 /// How many partitions all sessions together may hold at most.
-const MOST_PARTITIONS: usize = 1_000_000;
+const MAX_PARTITIONS: usize = 1_000_000;
 
 /// The key of a partition in a session.
 pub(crate) type Key = (Uuid, i32);
@@ -232,7 +232,7 @@ impl FollowerSessions {
     pub(crate) fn open(&self, named: Named, now: Duration) -> Option<Step> {
         let mut sessions = self.sessions.lock();
         let held: usize = sessions.values().map(|session| session.lock().places.len()).sum();
-        if held + named.len() > MOST_PARTITIONS {
+        if held + named.len() > MAX_PARTITIONS {
             return None;
         }
         if sessions.len() >= self.slots {

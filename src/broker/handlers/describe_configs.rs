@@ -160,7 +160,7 @@ pub(super) fn of_topic(values: &Values) -> Vec<DescribeConfigsResourceResult> {
 }
 
 fn response(config: Described, (synonyms, documentation): (bool, bool)) -> DescribeConfigsResourceResult {
-    let synonym = |synonym: strandline_config::values::DescribedSynonym| DescribeConfigsSynonym {
+    let synonym = |synonym: strandline_config::DescribedSynonym| DescribeConfigsSynonym {
         name: Str::from(synonym.name),
         value: synonym.value.map(Str::from),
         source: synonym.source.code(),

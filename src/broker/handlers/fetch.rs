@@ -36,9 +36,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset};
-use strandline_common::metrics::traffic::Flow;
 use strandline_log::AbortedTxn;
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
+use strandline_metrics::traffic::Flow;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,

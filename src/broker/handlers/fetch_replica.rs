@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_common::metrics::traffic::{Flow, Traffic};
+use strandline_metrics::traffic::{Flow, Traffic};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_replica::{FetchFrom, ReplicaFetch};

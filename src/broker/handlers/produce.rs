@@ -25,10 +25,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_common::metrics::traffic::Flow;
 use strandline_log::{Admission, AppendError, FirstBatch, Guard, Origin};
 use strandline_metadata::quotas::PRODUCER_BYTE_RATE;
 use strandline_metadata::topic_name;
+use strandline_metrics::traffic::Flow;
 use strandline_protocol::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::Uuid;
-use strandline_common::metrics::traffic::Flow;
 use strandline_coordinator::share::ShareKey;
 use strandline_coordinator::share::partition::acknowledge::Decision;
 use strandline_coordinator::share::partition::acquire::{AcquireLimit, Acquired};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
+use strandline_metrics::traffic::Flow;
 use strandline_protocol::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest, ShareFetchResponse,
     ShareFetchableTopicResponse,

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use strandline_common::ids::NodeId;
+use strandline_config::ThrottledReplicas;
 use strandline_config::alter::Alteration;
+use strandline_config::is_of_listener;
 use strandline_config::listener::{self, Role};
-use strandline_config::of_listener::is_of_listener;
-use strandline_config::value::ThrottledReplicas;
 use strandline_config::{ConfigError, Scope, Source, Values, broker, rules, topic};
 use strandline_log::{LogConfig, Tiering};
 use strandline_metadata::image::Configs;

@@ -1,9 +1,9 @@
 //! The metrics of the whole cluster: its brokers, and the elections of partition leaders.
 
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_metadata::MetadataRecord;
 use strandline_metadata::image::BrokerImage;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 use crate::metadata::ClusterMetadata;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use strandline_common::ids::TopicPartition;
-use strandline_common::metrics::groups::add_progress;
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_coordinator::groups::admin::GroupProgress;
 use strandline_coordinator::share::ShareKey;
+use strandline_metrics::groups::add_progress;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 use super::Lags;
 use crate::Broker;

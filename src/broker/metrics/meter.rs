@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
-use strandline_common::metrics::requests::{Durations, Requests};
-use strandline_common::metrics::{Counters, Metrics};
+use strandline_metrics::requests::{Durations, Requests};
+use strandline_metrics::{Counters, Metrics};
 use strandline_protocol::ApiKey;
 use strandline_protocol::fields::{Fields, Value};
 

@@ -24,11 +24,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::metrics::Counters;
-use strandline_common::metrics::requests::RequestCounts;
-use strandline_common::metrics::samples::{Samples, Value};
-use strandline_common::metrics::table::Metric;
-use strandline_common::metrics::traffic::{Flow, Traffic};
+use futures_util::future::BoxFuture;
+use strandline_metrics::Counters;
+use strandline_metrics::requests::RequestCounts;
+use strandline_metrics::samples::{Samples, Value};
+use strandline_metrics::table::Metric;
+use strandline_metrics::traffic::{Flow, Traffic};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::Broker;
@@ -52,39 +53,42 @@ const FLOWS: [(Flow, Metric); Flow::ALL.len()] = [
 impl Broker {
     /// Returns the values of all metrics. Those that are counted are missing if the broker was started without
     /// [`BrokerOptions::metrics`](super::BrokerOptions::metrics).
-    pub async fn metrics(&self) -> Samples {
-        // Only one caller at a time, because the values of a large cluster need much memory.
-        let mut known = self.lags.lock().await;
-        let coordinated = self.coordinators.groups.clone();
-        let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
-        let done = self.add_share_offsets(&mut groups).await;
-        let finder = LagFinder { partitions: &self.partitions, others: &self.other_brokers };
-        let lags = Arc::new(finder.find(&groups, &known).await);
-        *known = lags.clone();
-        let (partitions, telemetry, tables) = (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
-        let shares = self.shares.clone();
-        let reading = self.node.shutdown.blocking(move || {
-            let mut samples = Samples::default();
-            let node = &partitions.node;
-            if let Some(counters) = node.metrics.counters() {
-                add_requests(counters, node.socket_clock.monotonic(), &mut samples);
-                add_counters(counters, &mut samples);
-            }
-            partitions.add_metrics(&mut samples);
-            partitions.add_log_dir(&mut samples);
-            tiered::add(&partitions, &mut samples);
-            partitions.metadata.add_metrics(&mut samples);
-            if let Some(tables) = tables {
-                tables.add_metrics(&mut samples);
-            }
-            groups::add(&groups, &lags, &done, &mut samples);
-            shares.add_metrics(&mut samples);
-            telemetry.add_metrics(&mut samples);
-            process::add(&mut samples);
-            samples
-        });
-        // There are none if the broker is ending.
-        reading.await.unwrap_or_default()
+    pub fn metrics(&self) -> BoxFuture<'_, Samples> {
+        Box::pin(async move {
+            // Only one caller at a time, because the values of a large cluster need much memory.
+            let mut known = self.lags.lock().await;
+            let coordinated = self.coordinators.groups.clone();
+            let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
+            let done = self.add_share_offsets(&mut groups).await;
+            let finder = LagFinder { partitions: &self.partitions, others: &self.other_brokers };
+            let lags = Arc::new(finder.find(&groups, &known).await);
+            *known = lags.clone();
+            let (partitions, telemetry, tables) =
+                (self.partitions.clone(), self.telemetry.clone(), self.tables.clone());
+            let shares = self.shares.clone();
+            let reading = self.node.shutdown.blocking(move || {
+                let mut samples = Samples::default();
+                let node = &partitions.node;
+                if let Some(counters) = node.metrics.counters() {
+                    add_requests(counters, node.socket_clock.monotonic(), &mut samples);
+                    add_counters(counters, &mut samples);
+                }
+                partitions.add_metrics(&mut samples);
+                partitions.add_log_dir(&mut samples);
+                tiered::add(&partitions, &mut samples);
+                partitions.metadata.add_metrics(&mut samples);
+                if let Some(tables) = tables {
+                    tables.add_metrics(&mut samples);
+                }
+                groups::add(&groups, &lags, &done, &mut samples);
+                shares.add_metrics(&mut samples);
+                telemetry.add_metrics(&mut samples);
+                process::add(&mut samples);
+                samples
+            });
+            // There are none if the broker is ending.
+            reading.await.unwrap_or_default()
+        })
     }
 
     /// Returns the metrics that clients push to this broker.

@@ -1,11 +1,11 @@
 //! The metrics of partitions and of the log dir.
 
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_metadata::image::{PartitionImage, TopicImage};
 use strandline_metadata::{Image, ResourceType};
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 use crate::partitions::Partitions;
 

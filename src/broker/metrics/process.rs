@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_log::fs::{OpenMode, RealFs};
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 /// The unit of CPU time in `/proc`: a hundredth of a second on every architecture in use.
 const TICKS: f64 = 100.0;

@@ -1,7 +1,7 @@
 //! The metrics of remote segments in the object store.
 
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 use crate::partitions::Partitions;
 use crate::tiered::{Counts, Direction};

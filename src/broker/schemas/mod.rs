@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use strandline_common::ids::NodeId;
 use strandline_common::principal::Principal;
 use strandline_protocol::messages::schema_registry::SchemaRegistryRequest;
@@ -99,17 +100,23 @@ impl SchemaRegistry {
     }
 
     /// Answers a request of a client.
-    pub async fn answer(&self, request: &RegistryRequest, client: (&Principal, IpAddr)) -> RegistryResponse {
-        let answering = async {
-            let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
-            self.authorize(&operation, client).await?;
-            let response = self.carry_out(request, &operation).await?;
-            Ok(self.visible(&operation, client, response))
-        };
-        match answering.await {
-            Ok(response) => response,
-            Err(problem) => Err(problem).into(),
-        }
+    pub fn answer<'a>(
+        &'a self,
+        request: &'a RegistryRequest,
+        client: (&'a Principal, IpAddr),
+    ) -> BoxFuture<'a, RegistryResponse> {
+        Box::pin(async move {
+            let answering = async {
+                let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
+                self.authorize(&operation, client).await?;
+                let response = self.carry_out(request, &operation).await?;
+                Ok(self.visible(&operation, client, response))
+            };
+            match answering.await {
+                Ok(response) => response,
+                Err(problem) => Err(problem).into(),
+            }
+        })
     }
 
     /// Answers a request that another broker sent on; `None` if it must go to the leader of the topic, which is not here.

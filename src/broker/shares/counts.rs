@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_coordinator::share::ShareKey;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 
 use super::SharePartitions;
 

@@ -8,7 +8,7 @@
 //! after the last push      INVALID_REQUEST
 //! ```
 //! A client is forgotten when its connection ends, or after three intervals without a request, but not within
-//! [`LEAST_AGE`]. At most [`MOST`] clients are known, and at most [`MOST_VALUES`] values.
+//! [`LEAST_AGE`]. At most [`MOST`] clients are known, and at most [`MAX_VALUES`] values.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -24,9 +24,9 @@ const LEAST_AGE: Duration = Duration::from_secs(60);
 /// How many clients are known at most. Those that would be forgotten first make room for others.
 const MOST: usize = 16_384;
 /// How many values are kept at most for all clients.
-pub(super) const MOST_VALUES: usize = 20_000;
+pub(super) const MAX_VALUES: usize = 20_000;
 /// How many values are kept at most for one client.
-pub(super) const MOST_VALUES_OF_ONE: usize = 1_000;
+pub(super) const MAX_VALUES_OF_ONE: usize = 1_000;
 /// The longest name of a metric with its attributes, in bytes.
 const LONGEST_NAME: usize = 500;
 
@@ -145,7 +145,7 @@ impl Clients {
             if !value.is_finite() {
                 continue;
             }
-            let has_room = self.values < MOST_VALUES && client.values.len() < MOST_VALUES_OF_ONE;
+            let has_room = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_OF_ONE;
             let key = (Box::from(metric), attributes.into_boxed_str());
             match client.values.get_mut(&key) {
                 Some(known) => {

@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::Uuid;
-use strandline_common::metrics::Count;
-use strandline_common::metrics::samples::Samples;
-use strandline_common::metrics::table::Metric;
 use strandline_config::broker as key;
+use strandline_metrics::Count;
+use strandline_metrics::samples::Samples;
+use strandline_metrics::table::Metric;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::push_telemetry::PushTelemetryRequest;
 use strandline_record::Codec;

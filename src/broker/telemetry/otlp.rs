@@ -11,6 +11,8 @@
 
 use std::borrow::Cow;
 
+use strandline_registry::protobuf::wire::{Reader, Value as Field};
+
 /// The temporality of a sum whose points are the changes since the last push.
 const DELTA: u64 = 1;
 
@@ -72,8 +74,8 @@ fn read_metric<'a>(metric: Message<'a>, each: &mut dyn FnMut(Point<'a>)) -> Resu
     let (mut is_delta, mut is_monotonic) = (false, false);
     for field in data.clone() {
         match field? {
-            (2, Field::Number(temporality)) => is_delta = is_sum && temporality == DELTA,
-            (3, Field::Number(monotonic)) => is_monotonic = is_sum && monotonic != 0,
+            (2, Field::Varint(temporality)) => is_delta = is_sum && temporality == DELTA,
+            (3, Field::Varint(monotonic)) => is_monotonic = is_sum && monotonic != 0,
             _ => {}
         }
     }
@@ -81,8 +83,8 @@ fn read_metric<'a>(metric: Message<'a>, each: &mut dyn FnMut(Point<'a>)) -> Resu
         let (point, mut value) = (point?, None);
         for field in point.clone() {
             match field? {
-                (4, Field::Fixed(bits)) => value = Some(f64::from_bits(bits)),
-                (6, Field::Fixed(bits)) => value = Some(i64::from_le_bytes(bits.to_le_bytes()) as f64),
+                (4, Field::Fixed64(bits)) => value = Some(f64::from_bits(bits)),
+                (6, Field::Fixed64(bits)) => value = Some(i64::from_le_bytes(bits.to_le_bytes()) as f64),
                 _ => {}
             }
         }
@@ -94,7 +96,7 @@ fn read_metric<'a>(metric: Message<'a>, each: &mut dyn FnMut(Point<'a>)) -> Resu
     Ok(())
 }
 
-fn attributes<'a>(message: Message<'a>, number: u64) -> Result<Attributes<'a>, Malformed> {
+fn attributes<'a>(message: Message<'a>, number: u32) -> Result<Attributes<'a>, Malformed> {
     let mut attributes = Vec::new();
     for pair in message.submessages(number) {
         let (mut key, mut value) = ("", Cow::Borrowed(""));
@@ -105,11 +107,11 @@ fn attributes<'a>(message: Message<'a>, number: u64) -> Result<Attributes<'a>, M
                     for field in Message(any) {
                         match field? {
                             (1, Field::Bytes(text)) => value = Cow::Borrowed(utf8(text)?),
-                            (2, Field::Number(flag)) => value = Cow::Owned((flag != 0).to_string()),
-                            (3, Field::Number(int)) => {
+                            (2, Field::Varint(flag)) => value = Cow::Owned((flag != 0).to_string()),
+                            (3, Field::Varint(int)) => {
                                 value = Cow::Owned(i64::from_le_bytes(int.to_le_bytes()).to_string());
                             }
-                            (4, Field::Fixed(bits)) => value = Cow::Owned(f64::from_bits(bits).to_string()),
+                            (4, Field::Fixed64(bits)) => value = Cow::Owned(f64::from_bits(bits).to_string()),
                             _ => {}
                         }
                     }
@@ -126,80 +128,30 @@ fn utf8(bytes: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(bytes).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
-/// The value of a field.
-#[derive(Debug, Clone, Copy)]
-enum Field<'a> {
-    Number(u64),
-    Fixed(u64),
-    Bytes(&'a [u8]),
-}
-
 /// The fields of a message that are left to read, each with its number.
 #[derive(Debug, Clone)]
 struct Message<'a>(&'a [u8]);
 
 impl<'a> Message<'a> {
     /// Returns the fields with this number as messages.
-    fn submessages(self, number: u64) -> impl Iterator<Item = Result<Message<'a>, Malformed>> {
+    fn submessages(self, number: u32) -> impl Iterator<Item = Result<Message<'a>, Malformed>> {
         self.filter_map(move |field| match field {
             Ok((found, Field::Bytes(bytes))) if found == number => Some(Ok(Message(bytes))),
             Ok(_) => None,
             Err(error) => Some(Err(error)),
         })
     }
-
-    fn varint(&mut self) -> Result<u64, Malformed> {
-        let mut value = 0;
-        for shift in (0..70).step_by(7) {
-            let (byte, rest) = self.0.split_first().ok_or(Malformed("a number is incomplete"))?;
-            self.0 = rest;
-            value |= u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(Malformed("a number is too long"))
-    }
-
-    fn take(&mut self, length: u64) -> Result<&'a [u8], Malformed> {
-        let cut = usize::try_from(length).ok().and_then(|length| self.0.split_at_checked(length));
-        let (bytes, rest) = cut.ok_or(Malformed("a field is longer than its message"))?;
-        self.0 = rest;
-        Ok(bytes)
-    }
-
-    fn field(&mut self) -> Result<(u64, Field<'a>), Malformed> {
-        let tag = self.varint()?;
-        let value = match tag & 7 {
-            0 => Field::Number(self.varint()?),
-            1 => {
-                let bytes = self.take(8)?;
-                Field::Fixed(bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte)))
-            }
-            2 => {
-                let length = self.varint()?;
-                Field::Bytes(self.take(length)?)
-            }
-            5 => Field::Bytes(self.take(4)?),
-            _ => return Err(Malformed("a field has an unknown type")),
-        };
-        Ok((tag >> 3, value))
-    }
 }
 
 impl<'a> Iterator for Message<'a> {
-    type Item = Result<(u64, Field<'a>), Malformed>;
+    type Item = Result<(u32, Field<'a>), Malformed>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let field = self.field();
-        if field.is_err() {
-            // Nothing can be found after an error.
-            self.0 = &[];
-        }
-        Some(field)
+        let mut reader = Reader::new(self.0);
+        let field = reader.field();
+        // Nothing can be found after an error.
+        self.0 = if field.is_ok() { reader.rest() } else { &[] };
+        field.map_err(Malformed).transpose()
     }
 }
 

@@ -6,7 +6,7 @@ use strandline_config::Values;
 use strandline_metadata::records::ConfigRecord;
 use strandline_metadata::{Image, MetadataRecord, ResourceType};
 
-use super::clients::{MOST_VALUES_OF_ONE, Value};
+use super::clients::{MAX_VALUES_OF_ONE, Value};
 use super::otlp::tests::message;
 use super::*;
 
@@ -131,7 +131,7 @@ fn a_client_cannot_fill_the_memory() {
     let (mut clients, now) = (Clients::default(), Duration::from_secs(1));
     clients.get(ONE, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     let many: Vec<u8> =
-        (0..MOST_VALUES_OF_ONE + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
+        (0..MAX_VALUES_OF_ONE + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
     assert_eq!(clients.store(ONE, String::new(), points(&many)), 5);
     assert_eq!(clients.store(ONE, String::new(), points(&many)), 5, "the known ones go on");
     clients.disconnected(1);

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
+use strandline_network::offsets::{self, CommittedOffset, Committer};
 use tokio::task::JoinHandle;
 
 use super::group::{Group, Link};
 use super::{Consumer, RebalanceEvent};
-use crate::offsets::{self, CommittedOffset, Committer};
 use crate::{ClientError, Result};
 
 /// The caller's last commits with metadata. A commit of the same offset by the consumer itself keeps the metadata.

@@ -12,6 +12,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::config::ConsumerConfig;
+use strandline_network::metadata::BrokerView;
+use strandline_network::{MetadataScope, Network, Purpose};
 use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
@@ -21,9 +24,6 @@ use tokio::sync::Notify;
 use super::batch::{Fetched, Reading};
 use super::session::{Ask, FetchSession, Marks, Step};
 use super::subscription::Assignment;
-use crate::config::ConsumerConfig;
-use crate::metadata::BrokerView;
-use crate::network::{MetadataScope, Network, Purpose};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
@@ -382,7 +382,7 @@ mod tests {
 
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use crate::config::NetworkConfig;
+    use strandline_network::config::NetworkConfig;
 
     /// Two tasks that call `drive` at the same time collect the same requests. The second sends its request during the
     /// first's fetch, or after it.

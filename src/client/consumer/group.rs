@@ -13,6 +13,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_connection::Connection;
+use strandline_network::config::ConsumerConfig;
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{self, CommittedOffset, Committer};
+use strandline_network::{MetadataScope, Network, Purpose};
 use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
@@ -23,10 +27,6 @@ use super::member::classic::ClassicMember;
 use super::member::consumer::ConsumerMember;
 use super::member::plan::{Assigned, Plan};
 use super::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
-use crate::config::ConsumerConfig;
-use crate::metadata::ClusterView;
-use crate::network::{MetadataScope, Network, Purpose};
-use crate::offsets::{self, CommittedOffset, Committer};
 use crate::{ClientError, Result};
 
 /// How long joining may take before the members that it waits for are logged.

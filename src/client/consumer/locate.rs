@@ -12,6 +12,9 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 use strandline_connection::lost;
+use strandline_network::MetadataScope;
+use strandline_network::config::OffsetReset;
+use strandline_network::offsets;
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -19,9 +22,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::fetcher::Fetcher;
 use super::subscription::{Parted, Partition, Position};
-use crate::config::OffsetReset;
-use crate::network::MetadataScope;
-use crate::{ClientError, Result, offsets};
+use crate::{ClientError, Result};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
 const FOR_CONSUMERS: i16 = 3;

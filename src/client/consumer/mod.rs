@@ -40,16 +40,17 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use regex::Regex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::Values;
+use strandline_network::Network;
+use strandline_network::config::{ConsumerConfig, NetworkConfig};
+use strandline_network::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
 use tokio::sync::Notify;
 
-use super::config::{ConsumerConfig, NetworkConfig};
-use super::network::Network;
-use super::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
-use super::{ClientError, Connector, Result};
+use crate::{ClientError, Connector, Result};
 
 pub use batch::FetchedBatch;
 use commit::LastCommit;
@@ -245,14 +246,16 @@ impl Consumer {
     }
 
     /// Stops reading, and leaves the group. Commits first if auto-commit is enabled.
-    pub async fn unsubscribe(&mut self) {
-        if self.subscription.is_shared() {
-            self.commit_now().await;
-            self.leave("unsubscribed").await;
-        }
-        self.subscription = Subscription::None;
-        self.missing.clear();
-        self.assignment.lock().clear();
+    pub fn unsubscribe(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.subscription.is_shared() {
+                self.commit_now().await;
+                self.leave("unsubscribed").await;
+            }
+            self.subscription = Subscription::None;
+            self.missing.clear();
+            self.assignment.lock().clear();
+        })
     }
 
     fn check_open(&self) -> Result<()> {
@@ -276,53 +279,55 @@ impl Consumer {
     /// # Errors
     /// Errors that do not resolve by themselves: authorization, a damaged batch, no offset to start from. The next poll
     /// continues.
-    pub async fn poll(&mut self, most: Option<usize>, timeout: Duration) -> Result<Polled> {
-        self.check_open()?;
-        if matches!(self.subscription, Subscription::None) {
-            return Err(ClientError::invalid(
-                "this consumer has no topics: subscribe to some, or assign partitions, before polling",
-            ));
-        }
-        let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
-        let _polling = member.map(|group| Polling::begin(&group.link));
-        let most = most.unwrap_or(self.config.max_poll_records).max(1);
-        let deadline = self.now() + timeout;
-        loop {
-            self.auto_commit();
-            self.look_for_missing();
-            if self.subscription.is_shared() {
-                let events = self.step()?;
-                if !events.is_empty() {
-                    return Ok(Polled { events, batches: Vec::new() });
+    pub fn poll(&mut self, most: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<Polled>> {
+        Box::pin(async move {
+            self.check_open()?;
+            if matches!(self.subscription, Subscription::None) {
+                return Err(ClientError::invalid(
+                    "this consumer has no topics: subscribe to some, or assign partitions, before polling",
+                ));
+            }
+            let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
+            let _polling = member.map(|group| Polling::begin(&group.link));
+            let most = most.unwrap_or(self.config.max_poll_records).max(1);
+            let deadline = self.now() + timeout;
+            loop {
+                self.auto_commit();
+                self.look_for_missing();
+                if self.subscription.is_shared() {
+                    let events = self.step()?;
+                    if !events.is_empty() {
+                        return Ok(Polled { events, batches: Vec::new() });
+                    }
+                }
+                let batches = if self.last_commit.is_some() {
+                    Vec::new()
+                } else {
+                    let mut assignment = self.assignment.lock();
+                    if let Some(error) = assignment.take_error() {
+                        return Err(error);
+                    }
+                    assignment.take(most)
+                };
+                // The returned records free space: the next fetch is sent before the caller processes them.
+                let wake_at = self.fetcher.drive();
+                if !batches.is_empty() {
+                    self.silence.ends();
+                    return Ok(Polled { events: Vec::new(), batches });
+                }
+                let now = self.now();
+                self.without_records(now);
+                if now >= deadline {
+                    return Ok(Polled::default());
+                }
+                let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
+                let rest = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
+                tokio::select! {
+                    () = self.arrived.notified() => {}
+                    () = self.network.connector().clock.sleep(rest) => {}
                 }
             }
-            let batches = if self.last_commit.is_some() {
-                Vec::new()
-            } else {
-                let mut assignment = self.assignment.lock();
-                if let Some(error) = assignment.take_error() {
-                    return Err(error);
-                }
-                assignment.take(most)
-            };
-            // The returned records free space: the next fetch is sent before the caller processes them.
-            let wake_at = self.fetcher.drive();
-            if !batches.is_empty() {
-                self.silence.ends();
-                return Ok(Polled { events: Vec::new(), batches });
-            }
-            let now = self.now();
-            self.without_records(now);
-            if now >= deadline {
-                return Ok(Polled::default());
-            }
-            let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
-            let rest = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
-            tokio::select! {
-                () = self.arrived.notified() => {}
-                () = self.network.connector().clock.sleep(rest) => {}
-            }
-        }
+        })
     }
 
     /// Takes part in the group as [`Consumer::poll`] does, and returns the rebalances. It returns no records, and does not wait.
@@ -376,25 +381,27 @@ impl Consumer {
 
     /// Commits the positions if auto-commit is enabled, leaves the group, and closes all connections. Takes at most
     /// `timeout`.
-    pub async fn close(&mut self, timeout: Duration) {
-        if self.closed {
-            return;
-        }
-        let clock = self.network.connector().clock.clone();
-        tokio::select! {
-            () = async {
-                // Leaving takes time too, and the other members wait for it.
-                tokio::select! {
-                    () = self.commit_now() => {}
-                    () = clock.sleep(timeout.mul_f64(0.8)) => {}
-                }
-                if self.subscription.is_shared() {
-                    self.leave("the consumer was closed").await;
-                }
-            } => {}
-            () = clock.sleep(timeout) => {}
-        }
-        self.end();
+    pub fn close(&mut self, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.closed {
+                return;
+            }
+            let clock = self.network.connector().clock.clone();
+            tokio::select! {
+                () = async {
+                    // Leaving takes time too, and the other members wait for it.
+                    tokio::select! {
+                        () = self.commit_now() => {}
+                        () = clock.sleep(timeout.mul_f64(0.8)) => {}
+                    }
+                    if self.subscription.is_shared() {
+                        self.leave("the consumer was closed").await;
+                    }
+                } => {}
+                () = clock.sleep(timeout) => {}
+            }
+            self.end();
+        })
     }
 
     fn end(&mut self) {
@@ -414,16 +421,6 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// Returns the partitions of a member's assignment from DescribeGroups.
-///
-/// # Errors
-/// A decoding error.
-pub(super) fn share_of(
-    assignment: bytes::Bytes,
-) -> std::result::Result<Vec<TopicPartition>, strandline_protocol::DecodeError> {
-    protocol::read_assignment(assignment)
 }
 
 fn not_assigned(partition: &TopicPartition) -> ClientError {

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::subscription::Position;
 use super::{Consumer, not_assigned};
-use crate::offsets::{CommittedOffset, EARLIEST, LATEST};
 use crate::{ClientError, Result};
 
 impl Consumer {
@@ -109,30 +110,36 @@ impl Consumer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, [`ClientError::Timeout`].
-    pub async fn position(&mut self, partition: &TopicPartition, timeout: Duration) -> Result<Offset> {
-        let deadline = self.now() + timeout;
-        loop {
-            {
-                let mut assignment = self.assignment.lock();
-                if let Some(error) = assignment.take_error_of(partition) {
-                    return Err(error);
+    pub fn position<'a>(
+        &'a mut self,
+        partition: &'a TopicPartition,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Offset>> {
+        Box::pin(async move {
+            let deadline = self.now() + timeout;
+            loop {
+                {
+                    let mut assignment = self.assignment.lock();
+                    if let Some(error) = assignment.take_error_of(partition) {
+                        return Err(error);
+                    }
+                    match assignment.get(partition).ok_or_else(|| not_assigned(partition))?.place {
+                        Position::At(offset) => return Ok(offset),
+                        Position::Unknown | Position::Reset(_) => {}
+                    }
                 }
-                match assignment.get(partition).ok_or_else(|| not_assigned(partition))?.place {
-                    Position::At(offset) => return Ok(offset),
-                    Position::Unknown | Position::Reset(_) => {}
+                self.fetcher.drive();
+                let left = deadline.saturating_sub(self.now());
+                if left.is_zero() {
+                    let error = ClientError::timeout(format!("the position in {partition}"), timeout);
+                    return Err(error.because(self.network.trouble()));
+                }
+                tokio::select! {
+                    () = self.arrived.notified() => {}
+                    () = self.network.connector().clock.sleep(left.min(Duration::from_millis(100))) => {}
                 }
             }
-            self.fetcher.drive();
-            let left = deadline.saturating_sub(self.now());
-            if left.is_zero() {
-                let error = ClientError::timeout(format!("the position in {partition}"), timeout);
-                return Err(error.because(self.network.trouble()));
-            }
-            tokio::select! {
-                () = self.arrived.notified() => {}
-                () = self.network.connector().clock.sleep(left.min(Duration::from_millis(100))) => {}
-            }
-        }
+        })
     }
 
     /// Returns the number of offsets between the position and the end of the partition, as of the last fetch; `None`

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use strandline_common::ids::TopicPartition;
-use strandline_protocol::embedded::{Assignment, NEWEST, StickyUserData, Subscription, TopicIndexes, read, write};
+use strandline_protocol::embedded::{
+    Assignment, NEWEST, StickyUserData, Subscription, TopicIndexes, partitions, read, write,
+};
 use strandline_protocol::{DecodeError, Decoder, Encoder, Message, Str};
 
 use super::assignor::{Assignor, Member};
@@ -15,14 +17,6 @@ fn indexes<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Vec<
         topics.entry(&partition.topic).or_default().push(partition.partition);
     }
     topics.into_iter().map(|(topic, partitions)| TopicIndexes { topic: topic.into(), partitions }).collect()
-}
-
-fn partitions(topics: &[TopicIndexes]) -> Vec<TopicPartition> {
-    let of = |topic: &TopicIndexes| {
-        let name = topic.topic.to_string();
-        topic.partitions.iter().map(move |index| TopicPartition::new(name.clone(), *index)).collect::<Vec<_>>()
-    };
-    topics.iter().flat_map(of).collect()
 }
 
 /// Encodes a member's metadata for JoinGroup, for one of its assignors.
@@ -87,20 +81,10 @@ pub(super) fn write_assignment(share: &[TopicPartition]) -> Bytes {
     write(&Assignment { assigned_partitions: indexes(share), user_data: None }, NEWEST)
 }
 
-/// Decodes the assignment from the coordinator; empty bytes are an empty assignment.
-///
-/// # Errors
-/// A decoding error.
-pub(super) fn read_assignment(bytes: Bytes) -> Result<Vec<TopicPartition>, DecodeError> {
-    if bytes.is_empty() {
-        return Ok(Vec::new());
-    }
-    let (_, assignment): (_, Assignment) = read(bytes)?;
-    Ok(partitions(&assignment.assigned_partitions))
-}
-
 #[cfg(test)]
 mod tests {
+    use strandline_protocol::embedded::read_assignment;
+
     use super::*;
 
     #[test]

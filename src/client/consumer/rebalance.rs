@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use strandline_network::metadata::ClusterView;
+
 use super::group::Link;
 use super::subscription::Subscription;
 use super::{Consumer, RebalanceEvent};
-use crate::metadata::ClusterView;
 use crate::{ClientError, Result};
 
 impl Consumer {

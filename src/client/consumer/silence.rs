@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use strandline_admin::doctor::{Code, Finding, Question, Reader, Severity, examine};
+use strandline_network::config::OffsetReset;
 use tokio::task::JoinHandle;
 
 use super::Consumer;
 use super::subscription::{Partition, Position};
-use crate::config::OffsetReset;
-use crate::doctor::{Code, Finding, Question, Reader, Severity, examine};
 
 /// How long a consumer polls without a record before the cluster is examined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -172,7 +172,7 @@ mod tests {
 
     use super::super::tests::{logs, name, serve};
     use super::*;
-    use crate::notices::Notices;
+    use strandline_network::notices::Notices;
 
     static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 

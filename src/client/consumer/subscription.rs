@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use regex::Regex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_network::config::OffsetReset;
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::batch::{Fetched, FetchedBatch};
 use super::session::Marks;
 use crate::ClientError;
-use crate::config::OffsetReset;
-use crate::metadata::ClusterView;
-use crate::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 /// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
 /// follow.

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use strandline_common::clock::ManualClock;
 use strandline_config::Scope;
 use strandline_connection::testing::{Answer, FakeBroker, TOPIC_ID, connector, values, while_time_passes};
+use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -29,7 +30,6 @@ use strandline_record::{BatchBuilder, BatchOptions};
 
 use super::assignor::Assignor;
 use super::*;
-use crate::offsets::{CommittedOffset, LATEST};
 
 /// The number of records in each batch of the log.
 const PER_BATCH: i64 = 4;

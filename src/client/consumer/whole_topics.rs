@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use strandline_common::ids::TopicPartition;
+use strandline_network::offsets::EARLIEST;
+use strandline_network::trouble::MISSING;
 
 use super::Consumer;
 use super::subscription::Position;
 use crate::Result;
-use crate::offsets::EARLIEST;
-use crate::trouble::MISSING;
 
 impl Consumer {
     /// Assigns all current partitions of these topics. Returns the topics that do not exist: each poll looks them up
@@ -17,23 +18,25 @@ impl Consumer {
     /// # Errors
     /// The errors of [`Consumer::assign`], and other errors of the metadata request. With a short
     /// `default.api.timeout.ms` also the error for a topic that does not exist.
-    pub async fn assign_topics(&mut self, topics: &[String]) -> Result<Vec<Arc<str>>> {
-        let (create, within) = (self.config.allow_auto_create, self.config.api_timeout);
-        let (mut partitions, mut missing) = (Vec::new(), Vec::new());
-        for topic in topics {
-            let name: Arc<str> = topic.as_str().into();
-            match self.network.topic_soon(&name, create, within, MISSING).await {
-                Ok(view) => partitions.extend(all_of(&name, view.partitions.len())),
-                Err(error) if error.is_missing_topic() && within > MISSING => missing.push(name),
-                Err(error) => return Err(error),
+    pub fn assign_topics<'a>(&'a mut self, topics: &'a [String]) -> BoxFuture<'a, Result<Vec<Arc<str>>>> {
+        Box::pin(async move {
+            let (create, within) = (self.config.allow_auto_create, self.config.api_timeout);
+            let (mut partitions, mut missing) = (Vec::new(), Vec::new());
+            for topic in topics {
+                let name: Arc<str> = topic.as_str().into();
+                match self.network.topic_soon(&name, create, within, MISSING).await {
+                    Ok(view) => partitions.extend(all_of(&name, view.partitions.len())),
+                    Err(error) if error.is_missing_topic() && within > MISSING => missing.push(name),
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        self.assign(partitions)?;
-        for topic in &missing {
-            tracing::warn!("topic {topic} does not exist: this consumer reads nothing of it until it is created");
-        }
-        self.missing.clone_from(&missing);
-        Ok(missing)
+            self.assign(partitions)?;
+            for topic in &missing {
+                tracing::warn!("topic {topic} does not exist: this consumer reads nothing of it until it is created");
+            }
+            self.missing.clone_from(&missing);
+            Ok(missing)
+        })
     }
 
     /// Assigns the topics that were missing and exist now.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
+use strandline_network::config::ProducerConfig;
+use strandline_network::metadata::TopicView;
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, Codec};
 use tokio::sync::Notify;
@@ -21,8 +23,6 @@ use super::delivery::{BatchDelivery, Delivery, Unseen};
 use super::partitioner::{Sticky, draw, partition_of_key};
 use super::transaction::Transaction;
 use crate::ClientError;
-use crate::config::ProducerConfig;
-use crate::metadata::TopicView;
 
 /// Why a record was not accepted.
 #[derive(Debug)]

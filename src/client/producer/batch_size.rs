@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
 use strandline_common::ids::NodeId;
+use strandline_network::config::ProducerConfig;
+use strandline_network::metadata::ClusterView;
 use tokio::task::JoinHandle;
 
 use super::Producer;
-use crate::admin::Admin;
-use crate::admin::configs::Resource;
-use crate::config::ProducerConfig;
-use crate::metadata::ClusterView;
 
 /// The number of batches after which a table is large.
 const MANY_BATCHES: usize = 64;

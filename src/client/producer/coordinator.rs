@@ -8,17 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::Connection;
-use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
-use strandline_protocol::{ApiKey, ErrorCode, Str};
+use strandline_network::config::ProducerConfig;
+use strandline_network::{MetadataScope, Network, Purpose};
+use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
 use super::transaction::{Call, Request, Response, Ticket, Transaction};
-use crate::config::ProducerConfig;
-use crate::network::{MetadataScope, Network, Purpose};
 use crate::{ClientError, Result};
-
-/// The key type of transactional ids in FindCoordinator requests.
-const KEY_TYPE: i8 = 1;
 
 /// The transactions of a producer with a transactional id.
 #[derive(Debug)]
@@ -146,7 +142,7 @@ impl Transactions {
         let node = match known {
             Some(node) => node,
             None => {
-                let node = find_coordinator(network, &self.id).await?;
+                let node = network.transaction_coordinator(&self.id).await?;
                 *self.coordinator.lock() = Some(node);
                 node
             }
@@ -161,27 +157,6 @@ impl Transactions {
         match request {
             Request::CommitOffsets(commit) => network.forget_coordinator(&commit.group_id),
             _ => *self.coordinator.lock() = None,
-        }
-    }
-}
-
-/// Returns the coordinator of a transactional id.
-pub(crate) async fn find_coordinator(network: &Network, id: &str) -> Result<NodeId> {
-    let connection = network.any().await?;
-    let version = connection.version(ApiKey::FindCoordinator)?;
-    let request = match version {
-        4.. => FindCoordinatorRequest { key_type: KEY_TYPE, coordinator_keys: vec![id.into()], ..Default::default() },
-        _ => FindCoordinatorRequest { key: id.into(), key_type: KEY_TYPE, ..Default::default() },
-    };
-    let response = connection.call_at(&request, version, network.config().request_timeout).await?;
-    let (code, message, node) = match response.coordinators.into_iter().next() {
-        Some(found) => (found.error_code, found.error_message, found.node_id),
-        None => (response.error_code, response.error_message, response.node_id),
-    };
-    match code {
-        ErrorCode::NONE => Ok(node),
-        code => {
-            Err(ClientError::with_message(code, format!("coordinator of transactional.id {id}"), message.as_deref()))
         }
     }
 }

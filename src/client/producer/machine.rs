@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::config::ProducerConfig;
+use strandline_network::metadata::ClusterView;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
@@ -25,8 +27,6 @@ use super::coordinator::Transactions;
 use super::delivery::Outcome;
 use super::partitions::{Done, Partitions, Sent, Turn};
 use super::transaction::{Call, Response};
-use crate::config::ProducerConfig;
-use crate::metadata::ClusterView;
 use crate::{ClientError, Result};
 
 /// The last version of Produce with the protocol before `transaction.version` 2.

@@ -37,17 +37,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_config::Values;
 use strandline_record::Header;
 use tokio::task::JoinHandle;
 
-use super::config::{NetworkConfig, ProducerConfig};
-use super::metadata::TopicView;
-use super::network::{MetadataScope, Network};
-use super::offsets::{CommittedOffset, Committer};
-use super::{ClientError, Connector, Result};
+use crate::{ClientError, Connector, Result};
 use accumulator::{Accumulator, Refused};
 pub use bulk::Bulk;
 use coordinator::Transactions;
@@ -55,6 +52,10 @@ use delivery::{BatchDelivery, Outcome};
 pub use delivery::{Delivered, Delivery, Unseen};
 pub use record_queue::RecordQueue;
 use sender::Sender;
+use strandline_network::config::{NetworkConfig, ProducerConfig};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_network::{MetadataScope, Network};
 use transaction::{Ticket, Transaction};
 
 /// A record to send. Its bytes are copied into the batch.
@@ -152,9 +153,11 @@ impl Producer {
     ///
     /// # Errors
     /// The errors of [`Producer::send`].
-    pub async fn send_async(&self, record: &Record<'_>) -> Result<Delivery> {
-        let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
-        self.send_by(record, deadline).await.map_err(|error| self.refused(error))
+    pub fn send_async<'a>(&'a self, record: &'a Record<'a>) -> BoxFuture<'a, Result<Delivery>> {
+        Box::pin(async move {
+            let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
+            self.send_by(record, deadline).await.map_err(|error| self.refused(error))
+        })
     }
 
     /// Like [`Producer::send_async`], with a deadline on the monotonic clock instead of `max.block.ms`.
@@ -258,20 +261,20 @@ impl Producer {
     /// # Errors
     /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
     /// `max.block.ms`.
-    pub async fn begin_transaction(&self) -> Result<()> {
-        self.call(Transaction::begin).await
+    pub fn begin_transaction(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.call(Transaction::begin).await })
     }
 
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
     ///
     /// # Errors
     /// The error of the coordinator, or of the group. The transaction can then only be aborted.
-    pub async fn send_offsets(
-        &self,
-        committer: &Committer,
-        offsets: &HashMap<TopicPartition, CommittedOffset>,
-    ) -> Result<()> {
-        self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await
+    pub fn send_offsets<'a>(
+        &'a self,
+        committer: &'a Committer,
+        offsets: &'a HashMap<TopicPartition, CommittedOffset>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
     }
 
     /// Sends all accepted records, and commits the transaction. After a timeout the outcome is not known: call it again,
@@ -281,10 +284,12 @@ impl Producer {
     /// TRANSACTION_ABORTABLE if a record was not written, or if the transaction was open for longer than
     /// `transaction.timeout.ms`: then nothing is committed, and the transaction must be aborted. PRODUCER_FENCED if another
     /// producer has the same `transactional.id`.
-    pub async fn commit_transaction(&self) -> Result<()> {
-        self.refuse_records()?;
-        self.flush().await;
-        self.call(|transaction, now| transaction.end(true, now)).await
+    pub fn commit_transaction(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.refuse_records()?;
+            self.flush().await;
+            self.call(|transaction, now| transaction.end(true, now)).await
+        })
     }
 
     /// Returns whether a transaction is open that can only be aborted.
@@ -306,14 +311,16 @@ impl Producer {
     ///
     /// # Errors
     /// As [`Producer::commit_transaction`].
-    pub async fn abort_transaction(&self) -> Result<()> {
-        self.refuse_records()?;
-        self.transactions()?.pass(Transaction::abandon);
-        self.accumulator.wake.notify_one();
-        self.flush().await;
-        // The caller knows that these records were not written.
-        let _ = self.accumulator.take_unseen(false);
-        self.call(|transaction, now| transaction.end(false, now)).await
+    pub fn abort_transaction(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.refuse_records()?;
+            self.transactions()?.pass(Transaction::abandon);
+            self.accumulator.wake.notify_one();
+            self.flush().await;
+            // The caller knows that these records were not written.
+            let _ = self.accumulator.take_unseen(false);
+            self.call(|transaction, now| transaction.end(false, now)).await
+        })
     }
 
     /// Notes that a record was not accepted. Without it, the other records of its transaction are not committed either.
@@ -355,18 +362,20 @@ impl Producer {
     }
 
     /// Accepts no more records, sends the accepted ones for up to `timeout`, and fails the rest.
-    pub async fn close(&self, timeout: Duration) {
-        self.accumulator.closed.store(true, Ordering::Release);
-        self.accumulator.wake.notify_one();
-        let sender = self.sender.lock().take();
-        if let Some(mut sender) = sender {
-            tokio::select! {
-                _ = &mut sender => {}
-                () = self.network.connector().clock.sleep(timeout) => sender.abort(),
+    pub fn close(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.accumulator.closed.store(true, Ordering::Release);
+            self.accumulator.wake.notify_one();
+            let sender = self.sender.lock().take();
+            if let Some(mut sender) = sender {
+                tokio::select! {
+                    _ = &mut sender => {}
+                    () = self.network.connector().clock.sleep(timeout) => sender.abort(),
+                }
             }
-        }
-        self.accumulator.shut_down();
-        self.network.close();
+            self.accumulator.shut_down();
+            self.network.close();
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 
-use crate::metadata::TopicView;
+use strandline_network::metadata::TopicView;
 
 /// Kafka's murmur2 (32 bits, seed 0x9747b28c).
 pub fn murmur2(data: &[u8]) -> u32 {

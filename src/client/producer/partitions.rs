@@ -29,14 +29,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
+use strandline_network::config::{Jitter, ProducerConfig};
+use strandline_network::metadata::ClusterView;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::accumulator::PartitionQueue;
 use super::delivery::{BatchDelivery, Outcome};
-use crate::config::{Jitter, ProducerConfig};
-use crate::metadata::ClusterView;
 use crate::{ClientError, Result};
 use partition::{Identity, Moment, Next, Partition, Ready};
 
@@ -400,7 +400,7 @@ impl Partitions {
             }
             Err(error) if error.retriable() => {
                 self.identifying.failures += 1;
-                let rest = self.config.retry.spread(self.identifying.failures, self.jitter.next());
+                let rest = self.config.retry.spread(self.identifying.failures, self.jitter.draw());
                 self.identifying.not_before = now + rest;
             }
             // An idempotent producer without an id can send nothing.

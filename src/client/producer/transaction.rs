@@ -42,11 +42,11 @@ use strandline_common::ids::TopicPartition;
 use strandline_protocol::Str;
 
 use super::partitions::partition::Identity;
-use crate::config::{Backoff, Jitter, ProducerConfig};
-use crate::offsets::Committer;
 use crate::{ClientError, Result};
 use requests::Calls;
 pub use requests::{Call, Offsets, Request, Response};
+use strandline_network::config::{Backoff, Jitter, ProducerConfig};
+use strandline_network::offsets::Committer;
 
 /// The first delay while the coordinator completes the last transaction.
 const SOON: Duration = Duration::from_millis(20);

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
+use strandline_network::{MetadataScope, Purpose};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
 
 use super::{Inner, PartitionId, reader, start};
-use crate::network::{MetadataScope, Purpose};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.

@@ -28,16 +28,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_config::Values;
+use strandline_network::Network;
+use strandline_network::config::NetworkConfig;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use super::config::NetworkConfig;
 use super::consumer::FetchedBatch;
-use super::network::Network;
-use super::{ClientError, Connector, Result};
+use crate::{ClientError, Connector, Result};
 use state::QueueState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.
@@ -241,51 +242,53 @@ impl Queue {
     ///
     /// # Errors
     /// The group or its topics cannot be read. The queue has ended then.
-    pub async fn wait(&self, idle: Option<Duration>) -> Result<Arrival> {
-        let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
-        let began = clock.monotonic();
-        let mut waiting = None;
-        loop {
-            let mut arrived = std::pin::pin!(inner.arrived.notified());
-            // What arrives from here on wakes this caller.
-            arrived.as_mut().enable();
-            let until = {
-                let mut state = inner.state.lock();
-                if let Some(error) = &state.failed {
-                    return Err(error.clone());
-                }
-                if state.is_closing || state.is_stopped {
-                    return Ok(Arrival::Closed);
-                }
-                if state.heartbeats.is_none() {
-                    state.heartbeats = Some(member::start(&self.inner));
-                }
-                if state.has_job(clock.monotonic()) {
-                    return Ok(Arrival::Job);
-                }
-                if waiting.is_none() {
-                    state.demand.begin();
-                    waiting = Some(Waiting(inner));
-                }
-                // Joining the group takes a moment, in which no job can arrive.
-                let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
-                if state.ready.is_empty() { until } else { Some(None) }
-            };
-            inner.wake_tasks();
-            let idle = async {
-                match until {
-                    Some(Some(until)) => clock.sleep_until(until).await,
-                    Some(None) => clock.sleep(JOINING).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = arrived => {}
-                () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
-                    return Ok(Arrival::Nothing);
+    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<Arrival>> {
+        Box::pin(async move {
+            let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
+            let began = clock.monotonic();
+            let mut waiting = None;
+            loop {
+                let mut arrived = std::pin::pin!(inner.arrived.notified());
+                // What arrives from here on wakes this caller.
+                arrived.as_mut().enable();
+                let until = {
+                    let mut state = inner.state.lock();
+                    if let Some(error) = &state.failed {
+                        return Err(error.clone());
+                    }
+                    if state.is_closing || state.is_stopped {
+                        return Ok(Arrival::Closed);
+                    }
+                    if state.heartbeats.is_none() {
+                        state.heartbeats = Some(member::start(&self.inner));
+                    }
+                    if state.has_job(clock.monotonic()) {
+                        return Ok(Arrival::Job);
+                    }
+                    if waiting.is_none() {
+                        state.demand.begin();
+                        waiting = Some(Waiting(inner));
+                    }
+                    // Joining the group takes a moment, in which no job can arrive.
+                    let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
+                    if state.ready.is_empty() { until } else { Some(None) }
+                };
+                inner.wake_tasks();
+                let idle = async {
+                    match until {
+                        Some(Some(until)) => clock.sleep_until(until).await,
+                        Some(None) => clock.sleep(JOINING).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    () = arrived => {}
+                    () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
+                        return Ok(Arrival::Nothing);
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Reports what became of a job. Returns `false` if it was not locked any more: another member gets it, or has got it.
@@ -343,20 +346,22 @@ impl Queue {
 
     /// Reports what was decided, releases the jobs that were taken, hands the others back, and leaves the group. A second call
     /// waits for the first.
-    pub async fn close(&self) {
-        let has_joined = {
-            let mut state = self.inner.state.lock();
-            state.is_closing = true;
-            state.hand_back(|_| true);
-            state.heartbeats.is_some()
-        };
-        self.inner.arrived.notify_waiters();
-        self.inner.confirmed.notify_waiters();
-        self.inner.wake_tasks();
-        if has_joined {
-            // The sender is in this queue.
-            let _ = self.inner.has_left.subscribe().wait_for(|has_left| *has_left).await;
-        }
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let has_joined = {
+                let mut state = self.inner.state.lock();
+                state.is_closing = true;
+                state.hand_back(|_| true);
+                state.heartbeats.is_some()
+            };
+            self.inner.arrived.notify_waiters();
+            self.inner.confirmed.notify_waiters();
+            self.inner.wake_tasks();
+            if has_joined {
+                // The sender is in this queue.
+                let _ = self.inner.has_left.subscribe().wait_for(|has_left| *has_left).await;
+            }
+        })
     }
 }
 

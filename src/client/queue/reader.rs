@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::metadata::{BrokerView, ClusterView};
+use strandline_network::{Network, Purpose};
 use strandline_protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
 use strandline_protocol::messages::share_fetch::{NodeEndpoint, PartitionData, ShareFetchResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -18,8 +20,6 @@ use super::locks::{Kind, Report};
 use super::session::{Session, delivered};
 use super::state::Ready;
 use super::{Inner, PartitionId};
-use crate::metadata::{BrokerView, ClusterView};
-use crate::network::{Network, Purpose};
 use crate::{ClientError, Result};
 
 /// The first version of both requests that knows renewals and strict limits.

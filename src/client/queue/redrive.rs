@@ -10,14 +10,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use strandline_admin::Admin;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::fetch::FetchBatches;
+use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 use strandline_record::{Header, RecordView, batches};
 
-use crate::admin::Admin;
 use crate::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use crate::fetch::FetchBatches;
-use crate::offsets::CommittedOffset;
 use crate::producer::{Producer, Record};
 use crate::{ClientError, Result};
 
@@ -60,26 +61,31 @@ pub fn progress_group(group: &str) -> String {
 ///
 /// # Errors
 /// The errors of reading, writing and committing. The next call continues after the last commit.
-pub async fn redrive(
-    admin: &Admin,
-    consumer: &mut Consumer,
-    producer: &Producer,
-    group: &str,
-    topic: &str,
-) -> Result<Redriven> {
-    let counts = partition_counts(admin).await?;
-    let Some(count) = counts.get(topic) else {
-        return Err(ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("dead-letter topic {topic}")));
-    };
-    let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), crate::offsets::LATEST));
-    // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
-    let ends = consumer.list_offsets(&latest.collect()).await?;
-    let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
-    let mut call = Redrive { admin, producer, group, counts, ends, redriven: Redriven::default() };
-    consumer.subscribe([topic])?;
-    let ended = call.run(consumer).await;
-    consumer.unsubscribe().await;
-    ended.map(|()| call.redriven)
+pub fn redrive<'a>(
+    admin: &'a Admin,
+    consumer: &'a mut Consumer,
+    producer: &'a Producer,
+    group: &'a str,
+    topic: &'a str,
+) -> BoxFuture<'a, Result<Redriven>> {
+    Box::pin(async move {
+        let counts = partition_counts(admin).await?;
+        let Some(count) = counts.get(topic) else {
+            return Err(ClientError::kafka(
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                format!("dead-letter topic {topic}"),
+            ));
+        };
+        let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), strandline_network::offsets::LATEST));
+        // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
+        let ends = consumer.list_offsets(&latest.collect()).await?;
+        let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
+        let mut call = Redrive { admin, producer, group, counts, ends, redriven: Redriven::default() };
+        consumer.subscribe([topic])?;
+        let ended = call.run(consumer).await;
+        consumer.unsubscribe().await;
+        ended.map(|()| call.redriven)
+    })
 }
 
 /// One call of [`redrive`].

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use strandline_admin::Admin;
+use strandline_admin::configs::{Alteration, ConfigEntry, Resource};
 use strandline_common::ids::NodeId;
+use strandline_network::Network;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 
 use super::QueueConfig;
 use crate::Result;
-use crate::admin::Admin;
-use crate::admin::configs::{Alteration, ConfigEntry, Resource};
-use crate::network::Network;
 
 /// The config of a group with its start.
 const KEY: &str = "share.auto.offset.reset";

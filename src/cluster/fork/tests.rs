@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_admin::Admin;
+use strandline_admin::topics::NewTopic;
 use strandline_client::Connector;
-use strandline_client::admin::Admin;
-use strandline_client::admin::topics::NewTopic;
 use strandline_client::producer::{Producer, Record};
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::Tcp;

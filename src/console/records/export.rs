@@ -16,8 +16,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strandline_client::metadata::TopicView;
 use strandline_common::datetime;
+use strandline_network::metadata::TopicView;
 
 use super::cursor::Cursor;
 use super::filter::Filter;

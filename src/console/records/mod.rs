@@ -36,7 +36,7 @@ use record::{Cut, Record};
 /// The number of records in an answer, unless the request has another.
 const ROWS: u64 = 50;
 /// The largest number of records in an answer.
-const MOST_ROWS: u64 = 500;
+const MAX_ROWS: u64 = 500;
 /// How long a search may take before it answers with what it has found.
 const SEARCH: Duration = Duration::from_secs(1);
 /// The part of a record that a list shows.
@@ -110,7 +110,7 @@ pub(super) async fn get(
     let Plan { lanes, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = lanes.len();
     let mut reader = reader::Reader::new(&console, &topic, order, filter::Filter::new(&search)?, PREVIEW, lanes);
-    let rows = search.rows.unwrap_or(ROWS).clamp(1, MOST_ROWS) as usize;
+    let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
     let mut records = reader.read(rows, until).await?;
     if let Some(registry) = &console.options.registry {
         // A registry that does not answer delays the records for a moment only.

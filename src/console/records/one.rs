@@ -7,8 +7,8 @@ use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
-use strandline_client::fetch::FetchBatches;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::fetch::FetchBatches;
 use strandline_record::batches;
 
 use super::record::{Cut, Record, decode};

@@ -7,10 +7,10 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use strandline_client::metadata::TopicView;
-use strandline_client::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 use strandline_client::producer::partitioner::partition_of_key;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 use super::cursor::Cursor;
 use super::reader::{Lane, Order};

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use strandline_client::consumer::batch::Aborted;
-use strandline_client::fetch::FetchBatches;
-use strandline_client::metadata::TopicView;
-use strandline_client::network::Network;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::Network;
+use strandline_network::fetch::FetchBatches;
+use strandline_network::metadata::TopicView;
 use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
@@ -27,7 +27,7 @@ const CHUNKS: i32 = 16 << 20;
 const CHUNK: std::ops::RangeInclusive<i32> = 64 << 10..=1 << 20;
 /// The number of offsets that are read at once for a list with falling offsets: at first, and at most.
 const FIRST_STEP: Offset = 100;
-const MOST_STEP: Offset = 20_000;
+const MAX_STEP: Offset = 20_000;
 /// The largest size to which a batch may decompress, in bytes.
 const DECOMPRESSED: usize = 256 << 20;
 
@@ -200,7 +200,7 @@ impl From {
         lane.end = from;
         // The step follows the size of the records, so that a load is about as large as one fetch.
         let is_large = bytes > usize::try_from(self.chunk).unwrap_or(usize::MAX);
-        lane.step = (if is_large { lane.step / 2 } else { lane.step * 2 }).clamp(1, MOST_STEP);
+        lane.step = (if is_large { lane.step / 2 } else { lane.step * 2 }).clamp(1, MAX_STEP);
         Ok(())
     }
 

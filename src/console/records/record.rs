@@ -11,7 +11,7 @@ use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 
 /// The largest key or value that is decoded by its schema.
-const MOST_DECODED: usize = 1 << 20;
+const MAX_DECODED: usize = 1 << 20;
 
 use super::escapes::readable;
 
@@ -102,7 +102,7 @@ impl Record {
             let header = record.headers.into_iter().find(|header| header.key == name).and_then(|header| header.value);
             let bytes = bytes.filter(|bytes| header.is_some() || bytes.first() == Some(&0))?;
             let header = header.map(<[u8]>::to_vec);
-            (bytes.len() <= MOST_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
+            (bytes.len() <= MAX_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
         };
         let headers = record.headers.take(cut.headers);
         Record {

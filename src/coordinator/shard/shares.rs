@@ -32,7 +32,7 @@ use crate::step::{After, Reply, Step, write_error};
 use crate::timers::TimerKey;
 
 /// How long a heartbeat waits for the states of its partitions at most.
-const MOST_WAIT_MS: i64 = 2_000;
+const MAX_WAIT_MS: i64 = 2_000;
 /// The heartbeat interval of a member whose partitions have no state yet.
 const SHORT_INTERVAL_MS: i64 = 500;
 /// How long after a failed write the change that a timer caused is tried again.
@@ -307,7 +307,7 @@ impl GroupShard {
         step.replies.extend(reply);
         if matches!(wait, Some(Wait::Assignment(..))) {
             let key = TimerKey::Assignment { group_id: group_id.clone() };
-            self.timers.set_once(key, now.saturating_add(MOST_WAIT_MS));
+            self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
         self.shares.waits.entry(group_id.clone()).or_default().extend(wait);
         self.call_for_states(&group_id, step);

@@ -14,7 +14,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 const STEP: u64 = 4 << 20;
 const PAGE: u64 = 4096;
 /// How many steps may wait for the disk. Later ones are left to the system.
-const MOST_WAITING: usize = 64;
+const MAX_WAITING: usize = 64;
 
 /// How far a file was handed to the disk.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Writeback {
 fn queue() -> Option<&'static SyncSender<Step>> {
     static QUEUE: OnceLock<Option<SyncSender<Step>>> = OnceLock::new();
     let start = || {
-        let (sender, steps) = sync_channel::<Step>(MOST_WAITING);
+        let (sender, steps) = sync_channel::<Step>(MAX_WAITING);
         let run = move || steps.iter().for_each(|(file, step)| start_to_write(&file, &step));
         std::thread::Builder::new().name("writeback".to_owned()).spawn(run).ok().map(|_| sender)
     };

@@ -14,7 +14,7 @@ use crate::image::{Image, scram_hash};
 use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
 /// The most iterations that Kafka allows.
-const MOST_ITERATIONS: i32 = 16_384;
+const MAX_ITERATIONS: i32 = 16_384;
 
 /// A change of one credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,7 @@ fn record(image: &Image, change: ScramChange) -> Result<MetadataRecord, Refusal>
     };
     let allowed = u32::try_from(iterations).ok().filter(|count| *count >= LEAST_ITERATIONS);
     let Some(count) = allowed else { return Err(unacceptable("Too few iterations")) };
-    if iterations > MOST_ITERATIONS {
+    if iterations > MAX_ITERATIONS {
         return Err(unacceptable("Too many iterations"));
     }
     if salt.is_empty() || salted.is_empty() {

@@ -2,13 +2,12 @@
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-
-use strandline::protocol::acl::{Acl, AclFilter, NameFilter};
+use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
+use strandline_python_runtime::call::{Call, faces, nothing};
+use strandline_python_runtime::types;
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
-use crate::runtime::call::{Call, faces, nothing};
-use crate::runtime::types;
 
 faces! {
     AdminState

@@ -6,19 +6,18 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
-
-use strandline::client::admin::configs::Alteration;
-use strandline::common::ids::NodeId;
-use strandline::config::Scope;
+use strandline_admin::configs::Alteration;
+use strandline_common::ids::NodeId;
+use strandline_config::Scope;
+use strandline_python_runtime::call::{Call, faces, nothing};
+use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::types::{Commit, Named};
+use strandline_python_runtime::{Home, convert, types};
+use strandline_python_source::settings::Config;
+use strandline_python_source::{Reduced, Source, reduced};
 
 use crate::clients::described::{all, cluster, configs, description, done, group, list, log_dirs, transaction};
 use crate::clients::new_topics::create_topics;
-use crate::runtime::call::{Call, faces, nothing};
-use crate::runtime::coroutine::{Coroutine, Step};
-use crate::runtime::types::{Commit, Named};
-use crate::runtime::{Home, convert, types};
-use crate::source::settings::Config;
-use crate::source::{Reduced, Source, reduced};
 
 /// Manages a cluster: topics and partitions, configs, groups and their offsets.
 ///

@@ -7,16 +7,15 @@ use std::time::Duration;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-
-use strandline::client::admin::balance::{Load, MoveOptions, Progress, Report};
-use strandline::common::ids::NodeId;
-use strandline::protocol::ErrorCode;
+use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime::call::{Call, faces, nothing};
+use strandline_python_runtime::types::Named;
+use strandline_python_runtime::{convert, errors, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
-use crate::runtime::call::{Call, faces, nothing};
-use crate::runtime::types::Named;
-use crate::runtime::{convert, errors, types};
 
 /// The arguments that all calls with moves have.
 pub(crate) struct Moving {

@@ -3,17 +3,16 @@
 use std::collections::HashMap;
 
 use pyo3::prelude::*;
-
-use strandline::client::offsets::{EARLIEST, LATEST, ListedOffset};
-use strandline::common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
+use strandline_python_runtime::call::{Call, faces};
+use strandline_python_runtime::types;
+use strandline_python_runtime::types::Named;
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
-use crate::clients::consumer::{found_offset, found_time, wanted_times};
 use crate::clients::described::all;
 use crate::clients::topic::PATIENCE;
-use crate::runtime::call::{Call, faces};
-use crate::runtime::types;
-use crate::runtime::types::Named;
 
 impl AdminState {
     fn listed(

@@ -1,15 +1,14 @@
 //! The calls of the admin client about queues: their jobs, and their dead letters.
 
 use pyo3::prelude::*;
-
-use strandline::client::consumer::Consumer;
-use strandline::client::producer::Producer;
-use strandline::client::queue::redrive;
-use strandline::config::Scope;
+use strandline_client::consumer::Consumer;
+use strandline_client::producer::Producer;
+use strandline_client::queue::redrive;
+use strandline_config::Scope;
+use strandline_python_runtime::call::{Call, faces};
+use strandline_python_runtime::{errors, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
-use crate::runtime::call::{Call, faces};
-use crate::runtime::{errors, types};
 
 faces! {
     AdminState

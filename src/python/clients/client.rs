@@ -10,22 +10,22 @@ use std::sync::Arc;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple, PyType};
-
-use strandline::config::Scope;
+use strandline_config::Scope;
+use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
+use strandline_python_records::producer::{AsyncProducer, Producer};
+use strandline_python_records::queue;
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::tokens::Provider;
+use strandline_python_runtime::{Home, convert};
+use strandline_python_source::settings::Config;
+use strandline_python_source::{CLOSE_CLIENTS, Reduced, Source, SourceHandle, store_keys};
 
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::console::Console;
-use crate::clients::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use crate::clients::factories::creates_clients;
-use crate::clients::producer::{AsyncProducer, Producer};
 use crate::clients::topic::Topic;
-use crate::clients::{diff, doctor, new_topics, queue};
-use crate::runtime::call::{Call, nothing};
-use crate::runtime::coroutine::Coroutine;
-use crate::runtime::tokens::Provider;
-use crate::runtime::{Home, convert};
-use crate::source::settings::Config;
-use crate::source::{CLOSE_CLIENTS, Reduced, Source, SourceHandle, store_keys};
+use crate::clients::{diff, doctor, new_topics};
 
 /// A client of any Kafka cluster; created by `connect`.
 ///

@@ -6,19 +6,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-
-use strandline::client::admin::Admin;
-use strandline::cluster::LocalControl;
-use strandline::config::Scope;
-use strandline::console::clients::PushedMetrics;
-use strandline::console::control::Control;
-use strandline::console::{Options, serve};
-
-use crate::runtime;
-use crate::runtime::call::{Call, nothing};
-use crate::runtime::{Close, Home, errors};
-use crate::source::time::Time;
-use crate::source::{Open, Source};
+use strandline_admin::Admin;
+use strandline_cluster::LocalControl;
+use strandline_config::Scope;
+use strandline_console::clients::PushedMetrics;
+use strandline_console::control::Control;
+use strandline_console::{Options, serve};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::{Close, Home, errors};
+use strandline_python_source::time::Time;
+use strandline_python_source::{Open, Source};
 
 /// How long the page waits for a request to the cluster, so that it can say what is wrong.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");

@@ -3,19 +3,18 @@
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-
-use strandline::client::admin::delegation_tokens::DelegationToken;
-use strandline::common::ids::Timestamp;
-use strandline::common::principal::Principal;
-use strandline::security::Secret;
+use strandline_admin::delegation_tokens::DelegationToken;
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_python_runtime::call::{Call, faces};
+use strandline_python_runtime::{convert, types};
+use strandline_python_source::time::LAST;
+use strandline_security::Secret;
 
 use crate::clients::acls::parse;
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::list;
 use crate::cluster::clock::length;
-use crate::runtime::call::{Call, faces};
-use crate::runtime::{convert, types};
-use crate::source::time::LAST;
 
 faces! {
     AdminState

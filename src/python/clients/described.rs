@@ -2,17 +2,15 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-
-use strandline::client;
-use strandline::client::admin::Each;
-use strandline::client::admin::cluster::{ClusterDescription, LogDir};
-use strandline::client::admin::configs::ConfigEntry;
-use strandline::client::admin::groups::GroupDescription;
-use strandline::client::admin::transactions::TransactionDescription;
-use strandline::client::metadata::TopicView;
-use strandline::common::ids::NodeId;
-
-use crate::runtime::types;
+use strandline_admin::Each;
+use strandline_admin::cluster::{ClusterDescription, LogDir};
+use strandline_admin::configs::ConfigEntry;
+use strandline_admin::groups::GroupDescription;
+use strandline_admin::transactions::TransactionDescription;
+use strandline_client as client;
+use strandline_common::ids::NodeId;
+use strandline_network::metadata::TopicView;
+use strandline_python_runtime::types;
 
 /// Returns the result of each item, or the first error.
 pub(crate) fn all<K, T>(each: client::Result<Each<K, T>>) -> client::Result<Vec<(K, T)>> {

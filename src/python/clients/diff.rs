@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-
-use strandline::common::ids::TopicPartition;
-use strandline::snapshot::{DiffError, DiffOptions, Difference, diff_table};
-
-use crate::runtime;
-use crate::runtime::errors;
-use crate::source::{Source, SourceHandle};
-use crate::tables::batches::NativeBatch;
+use strandline_common::ids::TopicPartition;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_source::{Source, SourceHandle};
+use strandline_python_tables::batches::NativeBatch;
+use strandline_snapshot::{DiffError, DiffOptions, Difference, diff_table};
 
 /// How many differences are printed.
 const SHOWN: usize = 20;
@@ -56,7 +54,7 @@ pub(crate) fn diff<'py>(
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),
             _ => Vec::new(),
         };
-        let found = strandline::snapshot::diff((&here, &there), &options, &shared)?;
+        let found = strandline_snapshot::diff((&here, &there), &options, &shared)?;
         let first: Vec<Vec<String>> = found.iter().take(SHOWN).map(texts).collect();
         Ok::<_, DiffError>((diff_table(&found)?, first))
     })?;

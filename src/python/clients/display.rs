@@ -1,10 +1,10 @@
-//! How a notebook shows a topic. The page is built with an admin client, which itself returns topics.
+//! How a topic appears at a prompt or in a notebook. The page is built with an admin client, which itself returns topics.
 
 use pyo3::prelude::*;
-
-use crate::clients::topic::Topic;
+use strandline_python_records::advice::missing;
 
 use crate::clients::admin::Admin;
+use crate::clients::topic::Topic;
 
 #[pymethods]
 impl Topic {
@@ -12,5 +12,9 @@ impl Topic {
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         let source = slf.get().parts()?.0;
         slf.py().import("strandline._html")?.call_method1("topic", (slf, Admin::new(source)))
+    }
+
+    fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        missing(py, "Topic", name)
     }
 }

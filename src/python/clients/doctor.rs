@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-
-use strandline::client::doctor::{Question, examine};
+use strandline_admin::doctor::{Question, examine};
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::types;
+use strandline_python_source::Source;
 
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::described::list;
-use crate::runtime::call::Call;
-use crate::runtime::coroutine::Coroutine;
-use crate::runtime::types;
-use crate::source::Source;
 
 /// Returns the examination of a cluster, and of this topic and group.
 pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyList;
-
-use strandline::client::admin::topics::NewTopic;
+use strandline_admin::topics::NewTopic;
+use strandline_python_runtime::call::Call;
+use strandline_python_source::Source;
 
 use crate::clients::described::all;
 use crate::clients::topic::Topic;
-use crate::runtime::call::Call;
-use crate::source::Source;
 
 /// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
 /// `alone` is set.

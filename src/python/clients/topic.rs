@@ -7,24 +7,23 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-
-use strandline::client::admin::configs::Resource;
-use strandline::client::metadata::TopicView;
-use strandline::client::offsets::{EARLIEST, LATEST};
-use strandline::client::{ClientError, Result};
-use strandline::common::ids::{Offset, TopicPartition};
-use strandline::common::numbers::{bytes, grouped};
-use strandline::protocol::ErrorCode;
+use strandline_admin::configs::Resource;
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::numbers::{bytes, grouped};
+use strandline_network::metadata::TopicView;
+use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, convert, errors, types};
+use strandline_python_source::{Reduced, Source, reduced};
+use strandline_python_tables::origin::Origin;
+use strandline_python_tables::scan::ScanArguments;
+use strandline_python_tables::scannable;
+use strandline_python_tables::stream::Following;
+use strandline_python_tables::{scan, stream};
 
 use crate::clients::described;
-use crate::runtime;
-use crate::runtime::{Home, convert, errors, types};
-use crate::source::{Reduced, Source, reduced};
-use crate::tables::origin::Origin;
-use crate::tables::scan::ScanArguments;
-use crate::tables::scannable::scannable;
-use crate::tables::stream::Following;
-use crate::tables::{scan, stream};
 
 /// How long a repr waits for the cluster, and a count for records.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
@@ -79,7 +78,7 @@ impl Topic {
     }
 }
 
-type Client = strandline::client::admin::Admin;
+type Client = strandline_admin::Admin;
 
 fn partitions(view: &TopicView) -> Vec<TopicPartition> {
     (0..view.partitions.len()).map(|index| TopicPartition::new(&*view.name, index as i32)).collect()

@@ -6,15 +6,14 @@ use std::num::NonZeroU32;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-
-use strandline::client::admin::quotas::QuotaEntity;
-use strandline::security::Secret;
-use strandline::security::sasl::Mechanism;
+use strandline_admin::quotas::QuotaEntity;
+use strandline_python_runtime::call::{Call, faces, nothing};
+use strandline_python_runtime::{errors, types};
+use strandline_security::Secret;
+use strandline_security::sasl::Mechanism;
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{all, done, list};
-use crate::runtime::call::{Call, faces, nothing};
-use crate::runtime::{errors, types};
 
 faces! {
     AdminState

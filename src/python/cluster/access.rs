@@ -5,12 +5,10 @@ use std::path::Path;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-
-use strandline::cluster::Access;
-use strandline::config::listener::SecurityProtocol;
-use strandline::security::Secret;
-
-use crate::runtime::errors;
+use strandline_cluster::Access;
+use strandline_config::listener::SecurityProtocol;
+use strandline_python_runtime::errors;
+use strandline_security::Secret;
 
 /// Returns the user with the password; without a name, the first one.
 fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a str, &'a Secret)>> {

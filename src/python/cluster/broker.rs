@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-
-use strandline::cluster::{BrokerState, Links, LocalError};
-use strandline::common::ids::NodeId;
+use strandline_cluster::{BrokerState, Links, LocalError};
+use strandline_common::ids::NodeId;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::{Home, call, convert, errors};
+use strandline_python_source::brokers::Brokers;
 
 use crate::cluster::request_fault::RequestFault;
-use crate::runtime;
-use crate::runtime::call::Call;
-use crate::runtime::{Home, call, convert, errors};
-use crate::source::brokers::Brokers;
 
 /// One broker of a cluster; `cluster.brokers[0]`.
 ///

@@ -6,14 +6,12 @@ use std::time::Duration;
 use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyFloat, PyInt, PyString};
-
-use strandline::common::clock::{Clock as _, duration_millis};
-use strandline::common::ids::Timestamp;
-
-use crate::runtime;
-use crate::runtime::{Home, convert, errors};
-use crate::source::brokers::Brokers;
-use crate::source::time::{LAST, Time};
+use strandline_common::clock::{Clock as _, duration_millis};
+use strandline_common::ids::Timestamp;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_source::brokers::Brokers;
+use strandline_python_source::time::{LAST, Time};
 
 /// The latest time that a `datetime` can represent.
 /// The clock of a cluster; `cluster.clock`.

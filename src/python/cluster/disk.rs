@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-
-use strandline::cluster::LocalError;
-use strandline::common::ids::NodeId;
-use strandline::log::fs::faulty::{Breakage, DiskFault};
-
-use crate::runtime::call::Call;
-use crate::runtime::{Home, errors};
-use crate::source::brokers::Brokers;
+use strandline_cluster::LocalError;
+use strandline_common::ids::NodeId;
+use strandline_log::fs::faulty::{Breakage, DiskFault};
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::{Home, errors};
+use strandline_python_source::brokers::Brokers;
 
 /// The disk of one broker; `cluster.disk(1)`.
 ///

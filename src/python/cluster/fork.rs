@@ -4,20 +4,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-
-use strandline::cluster::{ForkOptions, LocalError};
-use strandline::common::clock::{Clock as _, ManualClock};
-use strandline::log::fs::RealFs;
-use strandline::snapshot::CopyError;
+use strandline_cluster::{ForkOptions, LocalError};
+use strandline_common::clock::{Clock as _, ManualClock};
+use strandline_log::fs::RealFs;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_runtime::errors::local;
+use strandline_python_source::Source;
+use strandline_python_source::brokers::Brokers;
+use strandline_python_source::temporary::TemporaryDir;
+use strandline_python_source::time::Time;
+use strandline_snapshot::CopyError;
 
 use crate::cluster::Cluster;
-use crate::runtime;
-use crate::runtime::errors;
-use crate::runtime::errors::local;
-use crate::source::Source;
-use crate::source::brokers::Brokers;
-use crate::source::temporary::TemporaryDir;
-use crate::source::time::Time;
 
 /// Creates a temporary folder on the volume of `data_dir`, so that a copy can share its files.
 fn temporary_beside(data_dir: &Path) -> PyResult<TemporaryDir> {

@@ -1,12 +1,11 @@
 //! Ends all faults of a cluster at once.
 
 use pyo3::prelude::*;
-
-use strandline::cluster::{Links, LocalError};
+use strandline_cluster::{Links, LocalError};
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::errors;
 
 use crate::cluster::Cluster;
-use crate::runtime::call::Call;
-use crate::runtime::errors;
 
 #[pymethods]
 impl Cluster {

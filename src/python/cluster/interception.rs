@@ -6,15 +6,14 @@ use std::time::Duration;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
-
-use strandline::broker::{Interruption, LoggedRequest, Release, RequestPart, Selection};
-use strandline::protocol::{ApiKey, ErrorCode};
+use strandline_broker::{Interruption, LoggedRequest, Release, RequestPart, Selection};
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
 
 use crate::cluster::Cluster;
 use crate::cluster::broker::Broker;
 use crate::cluster::request_fault::RequestFault;
-use crate::runtime;
-use crate::runtime::errors;
 
 const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 

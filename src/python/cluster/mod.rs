@@ -21,37 +21,37 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-
-use strandline::cluster::{Access, BrokerSettings, LocalCluster, LocalError, metrics_table};
-use strandline::common::ids::NodeId;
-use strandline::protocol::ErrorCode;
-use strandline::security::Secret;
+use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, metrics_table};
+use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
+use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
+use strandline_python_records::producer::{AsyncProducer, Producer};
+use strandline_python_records::queue;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::errors::local;
+use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_source::brokers::Brokers;
+use strandline_python_source::settings::Config;
+use strandline_python_source::temporary::TemporaryDir;
+use strandline_python_source::time::Time;
+use strandline_python_source::{CLOSE_CLIENTS, Source, SourceHandle};
+use strandline_python_tables::batches::NativeBatch;
+use strandline_security::Secret;
 
 use crate::clients::acls::AclArgument;
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::console::Console;
-use crate::clients::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use crate::clients::factories::creates_clients;
-use crate::clients::producer::{AsyncProducer, Producer};
 use crate::clients::topic::Topic;
-use crate::clients::{diff, doctor, new_topics, queue};
+use crate::clients::{diff, doctor, new_topics};
 use crate::cluster::broker::{Broker, Network};
 use crate::cluster::clock::Clock;
 use crate::cluster::disk::Disk;
-use crate::runtime;
-use crate::runtime::call::Call;
-use crate::runtime::coroutine::Coroutine;
-use crate::runtime::errors::local;
-use crate::runtime::{Home, convert, errors};
-use crate::source::brokers::Brokers;
-use crate::source::settings::Config;
-use crate::source::temporary::TemporaryDir;
-use crate::source::time::Time;
-use crate::source::{CLOSE_CLIENTS, Source, SourceHandle};
-use crate::tables::batches::NativeBatch;
 
 /// The largest number of brokers in one process.
-const MOST_BROKERS: u32 = 100;
+const MAX_BROKERS: u32 = 100;
 /// Config keys that must differ between brokers.
 const OF_EACH: [&str; 8] = [
     "node.id",
@@ -199,8 +199,8 @@ impl Cluster {
         config: Option<&Bound<'_, PyDict>>,
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Cluster> {
-        if brokers == 0 || brokers > MOST_BROKERS {
-            let sentence = format!("brokers is {brokers}: it must be from 1 to {MOST_BROKERS}");
+        if brokers == 0 || brokers > MAX_BROKERS {
+            let sentence = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(sentence));
         }
         let time = Time::named(clock)?;

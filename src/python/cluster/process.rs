@@ -3,8 +3,7 @@
 use std::ffi::OsString;
 
 use pyo3::prelude::*;
-
-use crate::runtime::errors;
+use strandline_python_runtime::errors;
 
 /// Returns the command that runs a broker in a process of its own: this interpreter, which loads only the extension
 /// module. It starts in a third of the time that `python -m strandline` takes.

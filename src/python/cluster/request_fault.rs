@@ -6,15 +6,13 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-
-use strandline::broker::{Interruption, Selection};
-use strandline::cluster::{InterruptedRequests, RefusedRequests};
-use strandline::common::ids::NodeId;
-use strandline::protocol::{ApiKey, ErrorCode};
-
-use crate::runtime;
-use crate::runtime::{Home, convert, errors};
-use crate::source::brokers::Brokers;
+use strandline_broker::{Interruption, Selection};
+use strandline_cluster::{InterruptedRequests, RefusedRequests};
+use strandline_common::ids::NodeId;
+use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_source::brokers::Brokers;
 
 /// An injected fault: requests that one broker refuses, holds or delays, or whose responses it holds or loses.
 ///

@@ -3,13 +3,12 @@
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-
-use strandline::common::ids::NodeId;
+use strandline_common::ids::NodeId;
+use strandline_python_runtime::{self as runtime, convert, errors};
 
 use crate::clients::admin_moves::Moving;
 use crate::cluster::broker::Broker;
-use crate::cluster::{Cluster, MOST_BROKERS, OF_EACH};
-use crate::runtime::{self, convert, errors};
+use crate::cluster::{Cluster, MAX_BROKERS, OF_EACH};
 
 #[pymethods]
 impl Cluster {
@@ -52,8 +51,8 @@ impl Cluster {
             return Err(errors::invalid(format!("{key} is each broker's own: the cluster gives it")));
         }
         let local = brokers.local().clone();
-        if local.ids().len() >= MOST_BROKERS as usize {
-            return Err(errors::invalid(format!("the cluster has {MOST_BROKERS} brokers, which is the limit")));
+        if local.ids().len() >= MAX_BROKERS as usize {
+            return Err(errors::invalid(format!("the cluster has {MAX_BROKERS} brokers, which is the limit")));
         }
         // A task of its own, so that Ctrl-C leaves no broker half started.
         let adding = runtime::handle()?.spawn(async move { local.add_broker(&admin, &configs).await });

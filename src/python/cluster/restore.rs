@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use pyo3::prelude::*;
-
-use strandline::cluster::BrokerSettings;
-use strandline::common::ids::NodeId;
-
-use crate::runtime::errors;
-use crate::{runtime, source};
+use strandline_cluster::BrokerSettings;
+use strandline_common::ids::NodeId;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+use strandline_python_source as source;
 
 /// Makes the data dir of a new cluster from a snapshot.
 pub(crate) fn restore(

@@ -4,20 +4,20 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict as _, PyBytes};
-
-use strandline::common::clock::SystemClock;
-use strandline::config::Values;
-use strandline::log::fs::RealFs;
-use strandline::protocol::ErrorCode;
-use strandline::record::Content;
-use strandline::snapshot::{FetchedError, Mask, fetch_snapshot};
+use strandline_common::clock::SystemClock;
+use strandline_config::Values;
+use strandline_log::fs::RealFs;
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::convert::header_pairs;
+use strandline_python_runtime::errors;
+use strandline_python_runtime::errors::local;
+use strandline_python_source as source;
+use strandline_record::Content;
+use strandline_snapshot::{FetchedError, Mask, fetch_snapshot};
 
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
-use crate::runtime::convert::header_pairs;
-use crate::runtime::errors;
-use crate::runtime::errors::local;
-use crate::{runtime, source};
 
 /// Returns whether a function has a parameter `headers`. Some functions do not show their parameters.
 fn takes_headers(function: &Bound<'_, PyAny>) -> bool {

@@ -11,7 +11,7 @@ use super::{AvroSchema, Field, Kind, TypeId};
 use crate::sizes::check_length;
 
 /// How many pairs of a type and a value are looked at for all defaults: unions of records could have any number of them.
-const MOST_STEPS: usize = 1_000_000;
+const MAX_STEPS: usize = 1_000_000;
 
 impl AvroSchema {
     /// Checks the schema's own types; referenced ones were checked when they were registered.
@@ -19,7 +19,7 @@ impl AvroSchema {
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn check(&self) -> Result<(), String> {
-        let mut left = MOST_STEPS;
+        let mut left = MAX_STEPS;
         for known in &self.types[self.referenced..] {
             let Some(name) = known.kind.named().map(|named| &named.name) else { continue };
             check_length(&name.to_string())?;
@@ -59,7 +59,7 @@ impl AvroSchema {
         }
         match &field.default {
             Some(default) if !self.is_value(field.schema, default, 0, left) => Err(match *left {
-                0 => format!("has a default that takes more than {MOST_STEPS} steps to check: use a simpler one"),
+                0 => format!("has a default that takes more than {MAX_STEPS} steps to check: use a simpler one"),
                 _ => format!("has the default {default}, which is no {}", self.described(field.schema)),
             }),
             _ => Ok(()),

@@ -18,14 +18,14 @@ use super::{AvroSchema, Field, Kind, Named, Record, TypeId};
 use crate::difference::{Difference, Roles};
 
 /// How many pairs of types are compared: unions of unions could have any number of them.
-const MOST_PAIRS: usize = 300_000;
+const MAX_PAIRS: usize = 300_000;
 /// How deep the comparison follows types into each other.
 const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: Roles<'_>) -> Vec<Difference> {
     let (compared, order, found) = (HashSet::new(), Vec::new(), Vec::new());
-    let mut check = Check { reader, writer, roles, compared, order, found, left: MOST_PAIRS, depth: 0 };
+    let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
     check.types(reader.root(), writer.root(), "");
     if check.left == 0 {
         let advice = "use fewer types in unions, and nest types less deep";

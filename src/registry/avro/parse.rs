@@ -16,7 +16,7 @@ pub(super) const MAX_DEPTH: usize = 100;
 const MAX_FIXED: u64 = 1 << 28;
 
 /// How many bytes the namespaces of all types, aliases and uses of a type may have together.
-const MOST_NAMESPACES: usize = 16 << 20;
+const MAX_NAMESPACES: usize = 16 << 20;
 
 /// The attributes that have a meaning of their own, and so are no properties.
 const OF_TYPES: [&str; 10] =
@@ -40,7 +40,7 @@ impl AvroSchema {
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
-        let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MOST_NAMESPACES };
+        let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MAX_NAMESPACES };
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;
         }

@@ -25,7 +25,7 @@ use super::subject::{DEFAULT_CONTEXT, Subject};
 use settings::Settings;
 
 /// How many schemas one schema may refer to, with their own references.
-const MOST_REFERENCES: usize = 1000;
+const MAX_REFERENCES: usize = 1000;
 
 /// Why a schema registry did not answer as it should.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -310,8 +310,8 @@ impl RegistryClient {
                 found.push((name, schema));
                 continue;
             }
-            if found.len() + waiting.len() > MOST_REFERENCES {
-                return Err(unusable(format!("it refers to more than {MOST_REFERENCES} schemas")));
+            if found.len() + waiting.len() > MAX_REFERENCES {
+                return Err(unusable(format!("it refers to more than {MAX_REFERENCES} schemas")));
             }
             let path = format!(
                 "/subjects/{}/versions/{}?deleted=true",

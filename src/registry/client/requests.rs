@@ -11,7 +11,7 @@ use super::{RegistryClient, RegistryError, Result};
 /// The largest response.
 const LARGEST: usize = 64 << 20;
 /// How many redirects one request follows.
-const MOST_REDIRECTS: usize = 5;
+const MAX_REDIRECTS: usize = 5;
 /// The type of requests.
 const JSON: &str = "application/vnd.schemaregistry.v1+json";
 
@@ -70,7 +70,7 @@ impl RegistryClient {
         content: Content<'_>,
     ) -> std::result::Result<(Response, HeaderMap), String> {
         let settings = &self.settings;
-        for _ in 0..=MOST_REDIRECTS {
+        for _ in 0..=MAX_REDIRECTS {
             let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
             if settings.urls.iter().any(|own| own.is_secure == url.is_secure && own.authority() == url.authority()) {
                 headers.extend(settings.headers.iter().map(|(name, value)| (name.as_str(), value.reveal().to_owned())));
@@ -90,7 +90,7 @@ impl RegistryClient {
             let Some(next) = next else { return Ok((response, headers)) };
             url = next;
         }
-        Err(format!("{}: more than {MOST_REDIRECTS} redirects", url.authority()))
+        Err(format!("{}: more than {MAX_REDIRECTS} redirects", url.authority()))
     }
 }
 

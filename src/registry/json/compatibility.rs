@@ -24,14 +24,14 @@ use crate::difference::{Difference, Roles};
 use crate::sizes::clipped;
 
 /// How many pairs of parts are compared: choices in choices could have any number of them.
-const MOST_PAIRS: usize = 200_000;
+const MAX_PAIRS: usize = 200_000;
 /// How deep the comparison follows parts into each other.
 const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
 pub fn differences(reader: &JsonSchema, writer: &JsonSchema, roles: Roles<'_>, is_lenient: bool) -> Vec<Difference> {
-    let (comparing, patterns) = (HashSet::new(), Patterns::new(MOST_PAIRS));
-    let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MOST_PAIRS, depth: 0 };
+    let (comparing, patterns) = (HashSet::new(), Patterns::new(MAX_PAIRS));
+    let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MAX_PAIRS, depth: 0 };
     let mut found = check.nodes(reader.root(), writer.root(), "#");
     if check.left == 0 {
         let advice = "use fewer choices within choices, and fewer and smaller patterns";
@@ -89,7 +89,7 @@ impl<'a> Check<'a> {
         self.spend(if self.depth < MAX_DEPTH {
             written.len().max(1) + path.len() / 256 + self.depth.saturating_sub(20) / 2
         } else {
-            MOST_PAIRS
+            MAX_PAIRS
         });
         if self.left == 0 {
             return Vec::new();

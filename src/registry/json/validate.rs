@@ -15,7 +15,7 @@ use crate::document::{Document, Edits, address};
 
 /// How deep the check follows parts into each other, and how many of them it looks at for one value.
 const MAX_DEPTH: usize = 150;
-const MOST_STEPS: usize = 5_000_000;
+const MAX_STEPS: usize = 5_000_000;
 /// How many steps compiling the patterns may take for all values.
 const PATTERN_STEPS: usize = 500_000;
 
@@ -84,7 +84,7 @@ impl<'a> Validator<'a> {
     /// The condition that the value breaks, with its place.
     pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), String> {
         let document = Document::parse(json)?;
-        let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MOST_STEPS };
+        let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MAX_STEPS };
         let valid = run.node(node, document.root(), 0);
         if run.left == 0 {
             return Err("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned());

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use super::descriptor::entry_name;
 use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
 use super::options::{custom, feature};
-use super::sizes::MOST_NAMES;
+use super::sizes::MAX_NAMES;
 use super::well_known;
 
 /// How many files a schema may import, with their own imports.
-const MOST_FILES: usize = 1000;
+const MAX_FILES: usize = 1000;
 
 /// A `.proto` file with everything that it imports.
 #[derive(Debug, Clone, PartialEq)]
@@ -68,12 +68,12 @@ impl ProtoSchema {
                 found.push((path, file));
             }
             files.extend(found);
-            if files.len() > MOST_FILES {
-                return Err(format!("it imports more than {MOST_FILES} files"));
+            if files.len() > MAX_FILES {
+                return Err(format!("it imports more than {MAX_FILES} files"));
             }
             at += 1;
         }
-        if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MOST_NAMES {
+        if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MAX_NAMES {
             let advice = "use shorter names for packages and messages";
             return Err(format!("the full names of its types and fields take more than 64 MiB together: {advice}"));
         }

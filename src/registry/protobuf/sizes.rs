@@ -5,7 +5,7 @@ use super::names::full;
 use crate::sizes::check_length;
 
 /// How many bytes of full names are created for a schema with its imports, also to look up types.
-pub(super) const MOST_NAMES: usize = 64 << 20;
+pub(super) const MAX_NAMES: usize = 64 << 20;
 
 /// The length of the full name of a package or a message, and the number of its parts.
 #[derive(Clone, Copy)]

@@ -25,7 +25,7 @@ const SERVICE: &str = "kafka";
 
 /// The Kerberos settings of a client.
 #[derive(Debug)]
-pub struct Initiator {
+pub(crate) struct Initiator {
     service: String,
     /// The host in the principal of all brokers, instead of each broker's own.
     host: Option<String>,

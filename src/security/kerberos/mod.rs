@@ -30,8 +30,8 @@ mod server;
 
 use std::ffi::CString;
 
-pub use client::{Client, Initiator};
-pub use server::{Acceptor, Server};
+pub(crate) use client::{Client, Initiator};
+pub(crate) use server::{Acceptor, Server};
 
 use crate::jaas::LoginModule;
 use crate::{SetupError, files};

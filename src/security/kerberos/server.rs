@@ -64,7 +64,7 @@ impl Acceptor {
 
 /// The broker's side of one login.
 #[derive(Debug, Default)]
-pub struct Server(Stage);
+pub(crate) struct Server(Stage);
 
 /// The message that a broker expects next. The later stages have the user.
 #[derive(Debug, Default)]

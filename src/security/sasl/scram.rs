@@ -21,7 +21,7 @@ use crate::Secret;
 /// The fewest iterations that Kafka allows.
 pub const LEAST_ITERATIONS: u32 = 4096;
 /// The most iterations that a client accepts from a server: half a second of work.
-const MOST_ITERATIONS: u32 = 1_000_000;
+const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// The hash function of a mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -139,8 +139,7 @@ impl Client {
         }
         let salt = field(challenge, "s").and_then(|text| BASE64.decode(text).ok()).ok_or(invalid)?;
         let iterations: u32 = field(challenge, "i").and_then(|text| text.parse().ok()).ok_or(invalid)?;
-        let allowed =
-            NonZeroU32::new(iterations).filter(|_| (LEAST_ITERATIONS..=MOST_ITERATIONS).contains(&iterations));
+        let allowed = NonZeroU32::new(iterations).filter(|_| (LEAST_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
         let allowed = allowed.ok_or_else(|| {
             SaslError(format!("the broker asks for {iterations} SCRAM iterations: {LEAST_ITERATIONS} are the least"))
         })?;

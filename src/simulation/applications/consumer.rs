@@ -11,9 +11,9 @@ use strandline_client::consumer::RebalanceEvent;
 use strandline_client::consumer::member::classic::ClassicMember;
 use strandline_client::consumer::member::consumer::ConsumerMember;
 use strandline_client::consumer::member::{Answer, Membership, Outgoing, Request, Settings, Step, Verdict};
-use strandline_client::offsets::{self, CommittedOffset, Committer};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::{self, CommittedOffset, Committer};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::network::{Line, Purpose};

@@ -46,9 +46,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
 use strandline_common::clock::Clock;
 use strandline_common::ids::NodeId;
+use strandline_network::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
 use strandline_protocol::ErrorCode;
 
 use self::checks::{Groups, Seen};

@@ -5,9 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_client::config::ProducerConfig;
-use strandline_client::metadata::ClusterView;
-use strandline_client::offsets::Committer;
 use strandline_client::producer::Record;
 use strandline_client::producer::accumulator::{Accumulator, Refused};
 use strandline_client::producer::coordinator::Transactions;
@@ -15,6 +12,9 @@ use strandline_client::producer::delivery::Delivery;
 use strandline_client::producer::machine::{Machine, Outgoing};
 use strandline_client::producer::transaction::{Call, Request, Response, Transaction};
 use strandline_client::{ClientError, Result};
+use strandline_network::config::ProducerConfig;
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::Committer;
 use strandline_protocol::ErrorCode;
 use tokio::sync::oneshot;
 

@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use strandline_client::config::{ConsumerConfig, ProducerConfig};
 use strandline_client::consumer::RebalanceEvent;
 use strandline_client::consumer::member::Settings;
 use strandline_client::producer::delivery::Delivery;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
 use strandline_config::{Scope, Values};
+use strandline_network::config::{ConsumerConfig, ProducerConfig};
 
 use super::consumer::{Consumer, Offsets};
 use super::{INVOICES, ORDERS, Simulation};

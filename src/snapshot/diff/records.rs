@@ -10,10 +10,10 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
+use strandline_admin::Admin;
 use strandline_arrow::ScanReader;
 use strandline_arrow::source::PartitionRange;
 use strandline_arrow::{Binary, FetchSource, Scan, ScanOptions, Shape};
-use strandline_client::admin::Admin;
 use strandline_common::ids::Offset;
 
 use super::record::{OFFSET, Record};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};
-use strandline::common::ids::TopicPartition;
-use strandline::log::fs::RealFs;
-use strandline::log::{Handles, Log, LogConfig, LogOptions, Origin};
-use strandline::record::Codec;
+use strandline_common::ids::TopicPartition;
+use strandline_log::fs::RealFs;
+use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_record::Codec;
 use tempfile::TempDir;
 
 use crate::record::batch;
@@ -100,7 +100,7 @@ fn fill_a_segment(bencher: Bencher, in_advance: bool) {
     use std::io::IoSlice;
     use std::time::Duration;
 
-    use strandline::log::fs::{FileSystem, OpenMode};
+    use strandline_log::fs::{FileSystem, OpenMode};
 
     /// The size of the segment in MiB.
     const SEGMENT: usize = 64;

@@ -1,7 +1,7 @@
 //! Benchmarks of the metadata image for a cluster of thirty brokers.
 
 use divan::{Bencher, black_box};
-use strandline::metadata::plan;
+use strandline_metadata::plan;
 
 use crate::thirty::image;
 

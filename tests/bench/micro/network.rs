@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use divan::Bencher;
 use divan::counter::BytesCount;
-use strandline::common::buffer::BufferPool;
-use strandline::server::frame::{FrameReader, Intake};
+use strandline_common::buffer::BufferPool;
+use strandline_server::frame::{FrameReader, Intake};
 use tokio::net::TcpStream;
 
 use crate::{LARGE, SMALL};

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use divan::{Bencher, black_box};
-use strandline::common::ids::Uuid;
-use strandline::protocol::messages::fetch::{
+use strandline_common::ids::Uuid;
+use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
-use strandline::protocol::messages::metadata::{
+use strandline_protocol::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::{Request, decode_request_header, decode_response, encode_request, encode_response};
-use strandline::record::Codec;
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{Request, decode_request_header, decode_response, encode_request, encode_response};
+use strandline_record::Codec;
 
 use crate::SMALL;
 use crate::record::batch;
@@ -75,7 +75,7 @@ fn metadata() -> MetadataResponse {
 }
 
 /// Returns a frame as it is received from a socket, without its size.
-fn received(frame: strandline::protocol::Frame) -> Bytes {
+fn received(frame: strandline_protocol::Frame) -> Bytes {
     frame.into_bytes().slice(4..)
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};
-use strandline::record::{Batch, BatchBuilder, BatchOptions, Codec, Compression};
+use strandline_record::{Batch, BatchBuilder, BatchOptions, Codec, Compression};
 
 use crate::{LARGE, SMALL};
 

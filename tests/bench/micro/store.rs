@@ -4,8 +4,8 @@ use divan::Bencher;
 use divan::counter::BytesCount;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
-use strandline::common::buffer::BufferPool;
-use strandline::store::{self, Store};
+use strandline_common::buffer::BufferPool;
+use strandline_store::{self as store, Store};
 
 use crate::LARGE;
 

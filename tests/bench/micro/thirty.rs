@@ -1,9 +1,9 @@
 //! The metadata image of a large cluster: thirty brokers, and a hundred thousand partitions with three replicas.
 
-use strandline::common::ids::{NodeId, Uuid};
-use strandline::metadata::records::{PartitionRecord, TopicRecord};
-use strandline::metadata::{Image, MetadataRecord, plan};
-use strandline::protocol::Str;
+use strandline_common::ids::{NodeId, Uuid};
+use strandline_metadata::records::{PartitionRecord, TopicRecord};
+use strandline_metadata::{Image, MetadataRecord, plan};
+use strandline_protocol::Str;
 
 const BROKERS: i32 = 30;
 const TOPICS: i32 = 1_000;

@@ -1,7 +1,7 @@
 //! What the targets share: memory that is counted, so that asking for too much of it is a finding.
 //!
 //! libFuzzer's own `-malloc_limit_mb` needs a sanitizer, which stable Rust does not have; this does the same and more:
-//! one allocation over [`MOST_AT_ONCE`] is refused, and [`within`] holds a piece of work to what it may cost.
+//! one allocation over [`MAX_AT_ONCE`] is refused, and [`within`] holds a piece of work to what it may cost.
 //!
 //! `cargo test` of the library builds this file as a test of its own, which gives each target the inputs that are kept for
 //! it in `corpus`: a finding stays mended without a fuzzer.
@@ -14,7 +14,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The largest single allocation, in bytes; a larger one fails, and a failed one aborts.
-pub const MOST_AT_ONCE: usize = 64 << 20;
+pub const MAX_AT_ONCE: usize = 64 << 20;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
@@ -35,7 +35,7 @@ impl Counted {
 // large, which the trait allows.
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.size() > MOST_AT_ONCE {
+        if layout.size() > MAX_AT_ONCE {
             return std::ptr::null_mut();
         }
         self.grow(layout.size());
@@ -43,7 +43,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if layout.size() > MOST_AT_ONCE {
+        if layout.size() > MAX_AT_ONCE {
             return std::ptr::null_mut();
         }
         self.grow(layout.size());
@@ -56,7 +56,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if size > MOST_AT_ONCE {
+        if size > MAX_AT_ONCE {
             return std::ptr::null_mut();
         }
         LIVE.fetch_sub(layout.size(), Relaxed);

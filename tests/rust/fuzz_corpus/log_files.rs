@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use strandline::common::ids::{TopicPartition, Uuid};
-use strandline::log::fs::memory::MemoryFs;
-use strandline::log::fs::{FileSystem, read_file};
-use strandline::log::leader_epoch::LeaderEpochs;
-use strandline::log::meta_properties::MetaProperties;
-use strandline::log::{Handles, Log, LogConfig, LogOptions, Origin};
-use strandline::log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
-use strandline::record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, ProducerState};
+use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::{FileSystem, read_file};
+use strandline_log::leader_epoch::LeaderEpochs;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_log::{Handles, Log, LogConfig, LogOptions, Origin};
+use strandline_log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
+use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, ProducerState};
 
 const DIR: &str = "/t-0";
 const NOW: i64 = 1_700_000_000_000;

@@ -4,25 +4,23 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use strandline::protocol::messages::api_versions::ApiVersionsRequest;
-use strandline::protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use strandline::protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
-use strandline::protocol::messages::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use strandline::protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use strandline::protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use strandline::protocol::messages::incremental_alter_configs::{
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use strandline::protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use strandline::protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline::protocol::messages::offset_commit::{
+use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use strandline::protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline::protocol::{Records, Request, encode_request};
-use strandline::record::{Codec, Compression};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{Records, Request, encode_request};
+use strandline_record::{Codec, Compression};
 
 use super::log_files::batch;
 
@@ -100,8 +98,8 @@ fn remove() -> Vec<u8> {
 /// The seeds. `samples` are requests of each API in its newest version, as the target `request` has them.
 pub(super) fn streams(samples: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, Vec<u8>> {
     let hello = || frame(&ApiVersionsRequest::default(), 3);
-    let plain = || produce(batch(Compression::NONE, strandline::record::ProducerState::NONE, false, 3));
-    let producer = strandline::record::ProducerState { id: 0, epoch: 0, base_sequence: 0 };
+    let plain = || produce(batch(Compression::NONE, strandline_record::ProducerState::NONE, false, 3));
+    let producer = strandline_record::ProducerState { id: 0, epoch: 0, base_sequence: 0 };
     let packed = || produce(batch(Compression::new(Codec::Lz4), producer, false, 2));
     let mut all = BTreeMap::from([
         ("produce-fetch".to_owned(), [hello(), create(), plain(), packed(), packed(), fetch(0, 12)].concat()),

@@ -20,7 +20,7 @@ use super::CHUNK;
 /// The names of the files begin with this.
 const PREFIX: &str = "object-store-cache.";
 /// How many unused files are kept.
-const MOST_SPARE: usize = 4;
+const MAX_SPARE: usize = 4;
 
 /// The files in one folder.
 pub(super) struct ChunkFiles {
@@ -65,7 +65,7 @@ impl Drop for StoredChunk {
     fn drop(&mut self) {
         if let Some(spare) = self.spare.upgrade().filter(|_| self.map.len() == CHUNK) {
             let mut spare = spare.lock();
-            if spare.len() < MOST_SPARE {
+            if spare.len() < MAX_SPARE {
                 spare.extend(self.file.take());
             }
         }

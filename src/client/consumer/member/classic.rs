@@ -22,6 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{self, Committer};
+use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::heartbeat::HeartbeatRequest;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
@@ -34,9 +37,7 @@ use super::{
 };
 use crate::consumer::RebalanceEvent;
 use crate::consumer::assignor::{Assignor, Member};
-use crate::consumer::protocol::{read_assignment, write_subscription};
-use crate::metadata::ClusterView;
-use crate::offsets::{self, Committer};
+use crate::consumer::protocol::write_subscription;
 use crate::{ClientError, Result};
 
 /// `protocol_type` of consumers.

@@ -24,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{self, Committer};
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
@@ -34,8 +36,6 @@ use super::{
     is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
-use crate::metadata::ClusterView;
-use crate::offsets::{self, Committer};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member joins.

@@ -34,6 +34,9 @@ use std::fmt;
 use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
+use strandline_network::config::{Backoff, ConsumerConfig};
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{self, Committer};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -45,9 +48,6 @@ use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRespo
 
 use super::RebalanceEvent;
 use super::assignor::Assignor;
-use crate::config::{Backoff, ConsumerConfig};
-use crate::metadata::ClusterView;
-use crate::offsets::{self, Committer};
 use crate::{ClientError, Result};
 use plan::{Assigned, Plan};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
 use strandline_config::{Scope, Values};
+use strandline_network::metadata::{PartitionView, TopicView};
 
 use super::*;
-use crate::metadata::{PartitionView, TopicView};
 
 /// A member, and what it has done so far.
 struct Story<M> {

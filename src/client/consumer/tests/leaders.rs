@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use strandline_connection::testing::metadata;
+use strandline_network::MetadataScope;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 
 use super::*;
-use crate::network::MetadataScope;
 
 #[tokio::test]
 async fn a_partition_without_a_leader_holds_up_no_other() {

@@ -144,7 +144,7 @@ impl Partitions {
             self.has_gaps = true;
             return;
         }
-        partition.not_before = now + self.config.retry.spread(ready.attempts, self.jitter.next());
+        partition.not_before = now + self.config.retry.spread(ready.attempts, self.jitter.draw());
         partition.repeat(ready);
     }
 

@@ -5,12 +5,12 @@ mod log;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_config::Scope;
 use strandline_connection::testing::{metadata, values};
+use strandline_network::config::ProducerConfig;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseTopic};
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
 use strandline_record::Batch;
 
 use super::*;
-use crate::config::ProducerConfig;
 use crate::producer::accumulator::Accumulator;
 use crate::producer::{Delivered, Delivery, Record};
 

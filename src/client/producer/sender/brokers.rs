@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
+use strandline_network::Network;
+use strandline_network::config::{Backoff, ProducerConfig};
 
 use crate::ClientError;
-use crate::config::{Backoff, ProducerConfig};
-use crate::network::Network;
 
 #[derive(Default)]
 struct Broker {

@@ -12,12 +12,12 @@
 
 use std::time::Duration;
 
+use strandline_network::config::Backoff;
+use strandline_network::offsets;
 use strandline_protocol::ErrorCode;
 
 use super::requests::raises_epoch;
 use super::{Identity, Phase, Response, SOON, Step, Transaction};
-use crate::config::Backoff;
-use crate::offsets;
 use crate::{ClientError, Result};
 
 /// The errors after an old epoch, and after the coordinator has ended the transaction.
@@ -76,7 +76,7 @@ impl Transaction {
             _ => self.retry.first,
         };
         self.failures += 1;
-        self.not_before = now + Backoff { first, ..self.retry }.spread(self.failures, self.jitter.next());
+        self.not_before = now + Backoff { first, ..self.retry }.spread(self.failures, self.jitter.draw());
         self.last_error = Some(error);
     }
 

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::TopicPartition;
+use strandline_network::offsets::{CommittedOffset, Committer};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
@@ -27,7 +28,6 @@ use strandline_protocol::messages::txn_offset_commit::{
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::Identity;
-use crate::offsets::{CommittedOffset, Committer};
 
 /// The feature that sets the protocol.
 const FEATURE: &str = "transaction.version";

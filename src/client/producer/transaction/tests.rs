@@ -353,7 +353,7 @@ fn the_next_transaction_aborts_a_commit_without_an_answer() {
 fn a_commit_includes_all_offsets_or_fails() {
     for level in [0, 2] {
         let mut program = Program::new(level);
-        let offsets = Offsets::from([(partition(0), crate::offsets::CommittedOffset::new(7))]);
+        let offsets = Offsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
         program.begin();
         program.transaction.send_offsets(&Committer::anyone("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
@@ -382,7 +382,10 @@ fn older_brokers_can_read_all_requests() {
         let mut program = Program::new(0);
         let committer =
             Committer { group: "g".into(), generation: 3, member_id: "m".into(), instance_id: Some("i".into()) };
-        let offset = crate::offsets::CommittedOffset { leader_epoch: 5, ..crate::offsets::CommittedOffset::new(7) };
+        let offset = strandline_network::offsets::CommittedOffset {
+            leader_epoch: 5,
+            ..strandline_network::offsets::CommittedOffset::new(7)
+        };
         let mut seen = 0;
         for _ in 0..2 {
             program.transaction.begin(program.now);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
-use strandline_config::value::IntMs;
+use strandline_config::IntMs;
 use strandline_config::{Key, Values, broker as key, group};
 use strandline_metadata::Image;
 use strandline_metadata::image::Configs;

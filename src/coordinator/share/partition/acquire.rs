@@ -31,7 +31,7 @@ pub struct LogBatch {
 }
 
 /// How many bytes of batches for others may be between those of a member. The response contains them.
-const MOST_UNUSED: usize = 16 << 10;
+const MAX_UNUSED: usize = 16 << 10;
 
 /// How many records a member wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl SharePartition {
             }
             next = batch.last + 1;
             unused = if haul.records > before { 0 } else { unused + batch.size };
-            if haul.records > 0 && unused > MOST_UNUSED {
+            if haul.records > 0 && unused > MAX_UNUSED {
                 break;
             }
         }

@@ -16,7 +16,7 @@ use crate::fs::map::FileMap;
 use crate::fs::{Map, Stat, Volume};
 
 /// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
-const MOST_PARTS: usize = 1024;
+const MAX_PARTS: usize = 1024;
 
 pub(super) fn stat(path: &Path) -> io::Result<Stat> {
     let data = fs::metadata(path)?;
@@ -100,14 +100,14 @@ pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> 
 
 /// Other files need space too, so a reserved one takes at most this part of what is free.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-const MOST_OF_FREE_SPACE: u64 = 8;
+const MAX_OF_FREE_SPACE: u64 = 8;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reserve(path: &Path, len: u64) {
     let beside = crate::fs::with_suffix(path, ".tmp");
     let make = || {
         let free = volume(path.parent().unwrap_or(Path::new(".")))?.usable;
-        if len > free / MOST_OF_FREE_SPACE {
+        if len > free / MAX_OF_FREE_SPACE {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = fs::File::create(&beside)?;
@@ -128,7 +128,7 @@ pub(super) fn sync_file(path: &Path) -> io::Result<()> {
 /// Writes all parts, and returns the position after them.
 pub(super) fn write_at(file: &fs::File, mut position: u64, mut parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
     while !parts.is_empty() {
-        let most = parts.len().min(MOST_PARTS);
+        let most = parts.len().min(MAX_PARTS);
         match rustix::io::pwritev(file, &parts[..most], position) {
             Ok(0) if parts.iter().all(|part| part.is_empty()) => break,
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

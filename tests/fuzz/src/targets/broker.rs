@@ -6,17 +6,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::within;
 use bytes::Bytes;
-use strandline::broker::{Broker, BrokerOptions, Listener, Reply};
-use strandline::common::clock::ManualClock;
-use strandline::common::metrics::Metrics;
-use strandline::common::transport::Tcp;
-use strandline::config::Values;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::metadata::records::BrokerEndpoint;
-use strandline::protocol::Str;
+use strandline_broker::{Broker, BrokerOptions, Listener, Reply};
+use strandline_common::clock::ManualClock;
+use strandline_common::transport::Tcp;
+use strandline_config::Values;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::records::BrokerEndpoint;
+use strandline_metrics::Metrics;
+use strandline_protocol::Str;
 use tokio::runtime::{Builder, Runtime};
+
+use crate::within;
 
 /// A request without a response by then waits for other requests, or for the clock.
 const PATIENCE: Duration = Duration::from_millis(5);
@@ -82,7 +83,7 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        tables: Some(strandline::tables::PROVIDER),
+        tables: Some(strandline_tables::PROVIDER),
         object_store: None,
     };
     let broker = Broker::open(options).await.expect("what a broker left, a broker opens");

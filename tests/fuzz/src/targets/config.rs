@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use strandline_config::alter::{Alteration, apply};
+use strandline_config::check;
+use strandline_config::{Owner, Scope, Values, listener, properties};
+
 use crate::within;
-use strandline::config::alter::{Alteration, apply};
-use strandline::config::values::check;
-use strandline::config::{Owner, Scope, Values, listener, properties};
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {

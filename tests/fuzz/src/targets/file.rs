@@ -3,10 +3,11 @@
 //! A file that can be read is written and read again, and must stay the same. A producer snapshot gets a valid CRC,
 //! because otherwise nothing after the CRC check would be tested.
 
+use strandline_log::leader_epoch::LeaderEpochs;
+use strandline_log::meta_properties::MetaProperties;
+use strandline_log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
+
 use crate::{seal_snapshot, within};
-use strandline::log::leader_epoch::LeaderEpochs;
-use strandline::log::meta_properties::MetaProperties;
-use strandline::log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {

@@ -8,17 +8,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::arrays::Bytes;
-use crate::within;
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
-use strandline::arrow::schema::OnError;
-use strandline::arrow::source::LocalPartition;
-use strandline::arrow::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, Shape};
-use strandline::common::ids::TopicPartition;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::log::{Handles, Log, LogConfig, LogOptions};
-use strandline::record::{BatchBuilder, BatchOptions, Codec, Compression};
+use strandline_arrow::schema::OnError;
+use strandline_arrow::source::LocalPartition;
+use strandline_arrow::{Binary, Decoding, LogSource, Scan, ScanError, ScanOptions, Shape};
+use strandline_common::ids::TopicPartition;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::{Handles, Log, LogConfig, LogOptions};
+use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
+
+use crate::arrays::Bytes;
+use crate::within;
 
 const NOW: i64 = 1_700_000_000_000;
 

@@ -11,13 +11,14 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::{seal_snapshot, within};
 use bytes::Bytes;
-use strandline::common::ids::TopicPartition;
-use strandline::log::fs::memory::MemoryFs;
-use strandline::log::fs::{FileSystem, OpenMode};
-use strandline::log::{Handles, Log, LogConfig, LogOptions, LogReader};
-use strandline::record::{BatchBuilder, BatchOptions, batches};
+use strandline_common::ids::TopicPartition;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_log::fs::{FileSystem, OpenMode};
+use strandline_log::{Handles, Log, LogConfig, LogOptions, LogReader};
+use strandline_record::{BatchBuilder, BatchOptions, batches};
+
+use crate::{seal_snapshot, within};
 
 const DIR: &str = "/t-0";
 const NOW: i64 = 1_700_000_000_000;

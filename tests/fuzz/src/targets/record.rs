@@ -2,8 +2,9 @@
 //!
 //! The CRC is not checked first, because almost no input would pass.
 
+use strandline_record::{Batch, Codec, Compression, EndTxnMarker, TimestampType, batches};
+
 use crate::within;
-use strandline::record::{Batch, Codec, Compression, EndTxnMarker, TimestampType, batches};
 
 /// The limit for the decompressed size of a batch.
 const LIMIT: usize = 1 << 20;

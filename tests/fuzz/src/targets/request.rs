@@ -1,9 +1,10 @@
 //! A frame from a client, as it lies behind its size: the header, then the request of that API in that version.
 
-use crate::within;
 use bytes::Bytes;
-use strandline::protocol::messages::{ForRequest, for_api};
-use strandline::protocol::{Decoder, Request, decode_request_header};
+use strandline_protocol::messages::{ForRequest, for_api};
+use strandline_protocol::{Decoder, Request, decode_request_header};
+
+use crate::within;
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {

@@ -1,9 +1,10 @@
 //! A frame from a broker, as our client reads it: two bytes for the API's key, one for the version, then the response.
 
-use crate::within;
 use bytes::Bytes;
-use strandline::protocol::messages::{ForRequest, for_api};
-use strandline::protocol::{ApiKey, Message, Request, decode_response};
+use strandline_protocol::messages::{ForRequest, for_api};
+use strandline_protocol::{ApiKey, Message, Request, decode_response};
+
+use crate::within;
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {

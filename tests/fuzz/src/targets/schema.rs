@@ -4,10 +4,11 @@
 //! language | schema | 0 | another schema, or a value          language: A, J or P
 //! ```
 
+use strandline_arrow::schema_values::{json_text, single};
+use strandline_registry::difference::Roles;
+use strandline_registry::{Parsed, SchemaType, framing};
+
 use crate::within;
-use strandline::arrow::schema_values::{json_text, single};
-use strandline::registry::difference::Roles;
-use strandline::registry::{Parsed, SchemaType, framing};
 
 /// Returns the language, the schema, and what follows it.
 fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {

@@ -1,8 +1,8 @@
 //! What `security` parses by hand: certificates, which arrive before the authentication, keys, keystores and tokens.
 
-use strandline::security::jwt::{self, Expected};
-use strandline::security::rewritten::{Rewritten, in_version_3};
-use strandline::security::{der, encrypted_key, jaas, jks, names, pem};
+use strandline_security::jwt::{self, Expected};
+use strandline_security::rewritten::{Rewritten, in_version_3};
+use strandline_security::{der, encrypted_key, jaas, jks, names, pem};
 
 use crate::within;
 

@@ -5,11 +5,12 @@
 //! key | value | partition | timestamp | headers | rows | columns | column | column | ...      see `strandline_fuzz::arrays`
 //! ```
 
+use arrow_array::{RecordBatch, UInt64Array};
+use strandline_arrow::plan::{Made, Placed};
+use strandline_arrow::{TableOptions, TablePlan};
+
 use crate::arrays::{Bytes, array};
 use crate::within;
-use arrow_array::{RecordBatch, UInt64Array};
-use strandline::arrow::plan::{Made, Placed};
-use strandline::arrow::{TableOptions, TablePlan};
 
 const NAMES: [&str; 5] = ["a", "key", "v\"\\\u{1}", "headers", ""];
 

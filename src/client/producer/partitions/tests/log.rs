@@ -65,7 +65,7 @@ pub(super) fn run(seed: u64) {
 
 impl Simulation {
     fn one_of(&mut self, count: usize) -> usize {
-        (self.jitter.next() * count as f64) as usize
+        (self.jitter.draw() * count as f64) as usize
     }
 
     fn step(&mut self) {

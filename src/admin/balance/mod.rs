@@ -1,0 +1,224 @@
+//! Balance and drain: plans which replicas move, moves them, and waits. It needs only Kafka's own requests.
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | `survey` | reads the brokers, the partitions with their sizes, and the moves in progress |
+//! | [`plan`], `transfers`, `leaders` | the planner, without I/O |
+//! | `mover` | starts moves, throttles them, and waits for them |
+//!
+//! The cluster has all state. A call that is interrupted leaves its moves running and its throttle set. The next call waits
+//! for these moves, plans from their targets, and removes the throttle.
+
+mod leaders;
+mod mover;
+pub mod plan;
+mod survey;
+mod transfers;
+
+use std::collections::BTreeSet;
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::ErrorCode;
+use tokio::sync::watch;
+
+use super::Admin;
+use super::nodes::Vote;
+use mover::Mover;
+use survey::Survey;
+
+/// How often a drain plans at most. It plans again if partitions have changed meanwhile.
+const ROUNDS: usize = 10;
+
+/// The options of a balance, a drain or a reassignment.
+#[derive(Debug, Clone, Default)]
+pub struct MoveOptions {
+    /// Whether to return the plan, and change nothing.
+    pub dry_run: bool,
+    /// The limit at each broker, in bytes per second. It is removed at the end.
+    pub throttle: Option<u64>,
+    /// Gets each change of the progress.
+    pub progress: watch::Sender<Progress>,
+}
+
+/// How far the moves have come. A partition counts when its move is complete.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The partitions that have moved.
+    pub partitions_done: usize,
+    /// All partitions that move.
+    pub partitions: usize,
+    /// The bytes that were copied.
+    pub bytes_done: u64,
+    /// All bytes that are copied.
+    pub bytes: u64,
+    /// The brokers that are down, and without which a move cannot end.
+    pub waiting_for: Vec<NodeId>,
+}
+
+impl std::fmt::Display for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Progress { partitions_done, partitions, bytes_done, bytes, waiting_for } = self;
+        write!(f, "moved {partitions_done} of {partitions} partitions, {bytes_done} of {bytes} bytes")?;
+        waiting_for
+            .iter()
+            .try_for_each(|id| write!(f, "; waiting for broker {id}, which is down: start it or drain it"))
+    }
+}
+
+/// The change of one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Move {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// Its replicas before, the preferred leader first.
+    pub before: Vec<NodeId>,
+    /// Its replicas afterwards.
+    pub after: Vec<NodeId>,
+    /// The bytes that its new replicas copy.
+    pub bytes: u64,
+}
+
+impl Move {
+    fn new(partition: TopicPartition, before: Vec<NodeId>, after: Vec<NodeId>, size: u64) -> Move {
+        let new = after.iter().filter(|id| !before.contains(id)).count();
+        Move { partition, before, after, bytes: size.saturating_mul(new as u64) }
+    }
+}
+
+/// What a broker stores and leads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Load {
+    /// The bytes of its replicas.
+    pub bytes: u64,
+    /// The number of its replicas.
+    pub replicas: usize,
+    /// The number of partitions that have it as their preferred leader.
+    pub leaders: usize,
+}
+
+/// A plan, or what was done.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The moves: first those that were in progress, then the new ones.
+    pub moves: Vec<Move>,
+    /// Each broker with its load before and afterwards, by id.
+    pub brokers: Vec<(NodeId, Load, Load)>,
+    /// What could not be done, and what remains to do.
+    pub notes: Vec<String>,
+    /// The drained brokers whose vote the metadata quorum cannot do without.
+    pub voters: Vec<NodeId>,
+}
+
+impl Admin {
+    /// Evens out bytes, replicas and leaders over the brokers that run and are not cordoned. Returns when all moves are
+    /// complete.
+    ///
+    /// # Errors
+    /// The errors of the requests.
+    pub async fn balance(&self, options: &MoveOptions) -> Result<Report> {
+        let survey = Survey::of(self, &[]).await?;
+        let plan = plan::balance(&survey.brokers, &survey.partitions);
+        let mut report = survey.report(&plan.moves);
+        report.notes.extend(survey.closed.iter().cloned());
+        if !plan.is_even {
+            let note = "bytes stay more than 10 % from even, because of the racks or the sizes of the partitions";
+            report.notes.push(note.to_owned());
+        }
+        if !options.dry_run {
+            let mut mover = Mover::new(self, options);
+            if !mover.run(&survey, &report.moves, false).await? {
+                report.notes.push("some partitions changed meanwhile, and did not move: balance again".to_owned());
+            }
+            mover.elect_preferred(None).await?;
+            report.notes.extend(mover.finish().await?);
+        }
+        Ok(report)
+    }
+
+    /// Cordons these brokers, and moves all their replicas to others. The brokers may be down. At the end each loses its
+    /// vote in the metadata quorum, unless `keeps_vote` is set.
+    ///
+    /// # Errors
+    /// INVALID_REPLICATION_FACTOR if too few brokers remain, LEADER_NOT_AVAILABLE if a partition has no leader to copy
+    /// from, TOPIC_AUTHORIZATION_FAILED if a broker may have replicas that this user cannot see, BROKER_ID_NOT_REGISTERED;
+    /// nothing has changed then. The errors of the requests.
+    pub async fn drain(&self, leaving: &[NodeId], keeps_vote: bool, options: &MoveOptions) -> Result<Report> {
+        if leaving.is_empty() {
+            return Err(ClientError::invalid("there is no broker to drain: name at least one"));
+        }
+        let mut survey = Survey::of(self, leaving).await?;
+        let mut report = survey.drained()?;
+        if !options.dry_run {
+            for id in leaving {
+                report.notes.extend(self.cordon_if_possible(*id).await?);
+            }
+            let (mut mover, mut moves) = (Mover::new(self, options), report.moves.clone());
+            for round in 1.. {
+                mover.run(&survey, &moves, false).await?;
+                // A topic may have been created before the cordon took effect.
+                survey = Survey::of(self, leaving).await?;
+                moves = survey.drained()?.moves;
+                let is_from_leaving = |one: &Move| one.before.iter().any(|id| leaving.contains(id));
+                if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
+                    break;
+                }
+                if round == ROUNDS {
+                    let sentence =
+                        format!("brokers {leaving:?} keep getting new replicas: stop creating topics, and drain again");
+                    return Err(ClientError::invalid(sentence));
+                }
+                report.moves.extend(moves.iter().cloned());
+            }
+            mover.elect_preferred(Some(&report.moves)).await?;
+            report.notes.extend(mover.finish().await?);
+        }
+        for id in leaving.iter().filter(|_| !keeps_vote) {
+            let vote = self.retire_voter(*id, options.dry_run).await?;
+            report.voters.extend(matches!(vote, Vote::Kept(_)).then_some(*id));
+            report.notes.extend(vote.note(*id));
+        }
+        Ok(report)
+    }
+
+    /// Moves partitions to these brokers, with the preferred leader first. Returns when these moves, and those that were
+    /// in progress, are complete.
+    ///
+    /// # Errors
+    /// UNKNOWN_TOPIC_OR_PARTITION before anything moves. The errors of the requests.
+    pub async fn reassign(&self, targets: &[(TopicPartition, Vec<NodeId>)], options: &MoveOptions) -> Result<Report> {
+        let survey = Survey::of(self, &[]).await?;
+        let mut planned = Vec::new();
+        for (partition, target) in targets {
+            let unknown =
+                |_| ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("reassign {partition}"));
+            let index = survey.names.binary_search(partition).map_err(unknown)?;
+            let distinct: BTreeSet<&NodeId> = target.iter().collect();
+            let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
+            if target.is_empty() || distinct.len() < target.len() || !target.iter().all(is_known) {
+                let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
+                let sentence =
+                    format!("the replicas are {target:?}: they must be some of the brokers {ids:?}, each once");
+                let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
+                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
+            }
+            let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
+            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
+                let sentence = format!("broker {id} is cordoned: `strandline cluster uncordon {id}` ends that");
+                let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
+                return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&sentence)));
+            }
+            if survey.partitions[index].replicas != *target {
+                planned.push((index, target.clone()));
+            }
+        }
+        planned.sort();
+        let mut report = survey.report(&planned);
+        if !options.dry_run {
+            let mut mover = Mover::new(self, options);
+            mover.run(&survey, &report.moves, true).await?;
+            report.notes.extend(mover.finish().await?);
+        }
+        Ok(report)
+    }
+}

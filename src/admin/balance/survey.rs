@@ -1,0 +1,216 @@
+//! The input of the planner, read from a cluster, and its output as a report.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::ErrorCode;
+
+use super::plan::{self, Broker, Partition, Role, TooFewBrokers};
+use super::{Load, Move, Report};
+use crate::Admin;
+
+/// The brokers and partitions of a cluster, as they will be after the moves in progress.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    pub(super) brokers: Vec<Broker>,
+    /// The partitions in the order of their names, and these names.
+    pub(super) partitions: Vec<Partition>,
+    pub(super) names: Vec<TopicPartition>,
+    /// The moves in progress that go on.
+    pub(super) moving: Vec<Move>,
+    /// The moves in progress that must be cancelled, because their target has a leaving broker.
+    pub(super) misdirected: Vec<TopicPartition>,
+    /// For each closed broker, why it is closed.
+    pub(super) closed: Vec<String>,
+    /// The brokers that run and are cordoned.
+    pub(super) cordoned: Vec<NodeId>,
+    /// The partitions without a leader.
+    leaderless: Vec<usize>,
+    /// The topics that have logs, and that the metadata lacks.
+    hidden: BTreeSet<String>,
+    /// The topics in the log dirs of each leaving broker that has returned them.
+    stored: BTreeMap<NodeId, BTreeSet<String>>,
+}
+
+impl Survey {
+    /// Reads the cluster. A broker that dies meanwhile counts as down.
+    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<Survey> {
+        admin.with_running_brokers(|| Survey::read(admin, leaving)).await
+    }
+
+    async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<Survey> {
+        let mut survey = Survey::default();
+        let mut sizes = survey.read_brokers(admin, leaving).await?;
+        // The metadata of a partition that is moving has both its old and its new replicas.
+        let mut moving = admin.list_reassignments(None).await?;
+        let topics = loop {
+            let topics = admin.list_topics(true).await?;
+            let earlier = std::mem::replace(&mut moving, admin.list_reassignments(None).await?);
+            if earlier == moving {
+                break topics;
+            }
+        };
+        for topic in &topics {
+            for (index, view) in (0..).zip(&topic.partitions) {
+                let name = TopicPartition::new(&*topic.name, index);
+                let (mut replicas, bytes) = (view.replicas.clone(), sizes.remove(&name).unwrap_or(0));
+                if let Ok(at) = moving.binary_search_by(|one| one.partition.cmp(&name)) {
+                    let (one, target) = (&moving[at], moving[at].target());
+                    replicas = one.replicas.iter().copied().filter(|id| !one.adding.contains(id)).collect();
+                    if target.iter().any(|id| leaving.contains(id)) {
+                        survey.misdirected.push(name.clone());
+                    } else {
+                        let before = std::mem::replace(&mut replicas, target.clone());
+                        survey.moving.push(Move::new(name.clone(), before, target, bytes));
+                    }
+                }
+                survey.leaderless.extend(view.leader.is_none().then_some(survey.names.len()));
+                survey.partitions.push(Partition { replicas, bytes });
+                survey.names.push(name);
+            }
+        }
+        survey.hidden = sizes.into_keys().map(|name| name.topic).collect();
+        survey.hidden.remove("__cluster_metadata");
+        for id in leaving {
+            survey.require_visible(admin, *id).await?;
+            if survey.brokers.iter().any(|broker| broker.id == *id) {
+                continue;
+            }
+            // Kafka before 4.0 does not list a broker that is down.
+            let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
+            if !has_replicas && admin.lists_fenced_brokers().await? && survey.misdirected.is_empty() {
+                let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
+                let (code, sentence) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
+                return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&sentence)));
+            }
+            survey.brokers.push(Broker { id: *id, rack: None, role: Role::Leaving });
+        }
+        Ok(survey)
+    }
+
+    /// Fails if a leaving broker has, or may have, replicas of topics that this user may not describe.
+    async fn require_visible(&self, admin: &Admin, id: NodeId) -> Result<()> {
+        let context = format!("drain broker {id}");
+        let Some(stored) = self.stored.get(&id) else { return admin.require_all_topics(&context).await };
+        let hidden = stored.intersection(&self.hidden).cloned().collect();
+        let Some(topic) = admin.first_forbidden(hidden).await? else { return Ok(()) };
+        let sentence = format!(
+            "it has replicas of topic {topic}, which this user may not describe: allow it DESCRIBE on all topics"
+        );
+        Err(ClientError::with_message(ErrorCode::TOPIC_AUTHORIZATION_FAILED, context, Some(&sentence)))
+    }
+
+    /// Reads the brokers, and returns the size of each partition's largest replica.
+    async fn read_brokers(&mut self, admin: &Admin, leaving: &[NodeId]) -> Result<HashMap<TopicPartition, u64>> {
+        let mut sizes: HashMap<TopicPartition, u64> = HashMap::new();
+        for described in admin.describe_brokers().await? {
+            let id = described.broker.id;
+            let dirs = if described.is_fenced { None } else { Some(admin.log_dirs_of(id).await) };
+            let problem = match dirs {
+                None => Some("is down".to_owned()),
+                Some(Err(error)) if error.code() == Some(ErrorCode::KAFKA_STORAGE_ERROR) => {
+                    Some("has a failed log dir".to_owned())
+                }
+                Some(dirs) => {
+                    let dirs = dirs?;
+                    let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
+                    self.cordoned.extend(is_cordoned.then_some(id));
+                    if leaving.contains(&id) {
+                        let replicas = dirs.iter().flat_map(|dir| &dir.replicas);
+                        self.stored.insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
+                    }
+                    for replica in dirs.into_iter().flat_map(|dir| dir.replicas) {
+                        let size = sizes.entry(replica.partition).or_default();
+                        *size = u64::try_from(replica.size).unwrap_or(0).max(*size);
+                    }
+                    is_cordoned.then(|| format!("is cordoned (`strandline cluster uncordon {id}` ends that)"))
+                }
+            };
+            let role = match problem {
+                _ if leaving.contains(&id) => Role::Leaving,
+                Some(problem) => {
+                    self.closed.push(format!("broker {id} {problem}, so its partitions stay as they are"));
+                    Role::Closed
+                }
+                None => Role::Open,
+            };
+            self.brokers.push(Broker { id, rack: described.broker.rack, role });
+        }
+        Ok(sizes)
+    }
+
+    /// Returns the plan of a drain.
+    pub(super) fn drained(&self) -> Result<Report> {
+        let with_role = |role| -> Vec<NodeId> {
+            self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
+        };
+        let (leaving, open) = (with_role(Role::Leaving), with_role(Role::Open));
+        let refused =
+            |code, sentence: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&sentence));
+        let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
+            let (name, factor) = (&self.names[partition], self.partitions[partition].replicas.len());
+            let sentence = format!(
+                "{name} has {factor} replicas, and only brokers {open:?} can get new ones: add a broker, or reassign it to \
+                 fewer replicas"
+            );
+            refused(ErrorCode::INVALID_REPLICATION_FACTOR, sentence)
+        })?;
+        let sources = |index: &usize| {
+            let name = &self.names[*index];
+            match self.moving.binary_search_by(|one| one.partition.cmp(name)) {
+                Ok(at) => Some(&self.moving[at].before).filter(|before| before.iter().any(|id| leaving.contains(id))),
+                Err(_) => None,
+            }
+            .or_else(|| {
+                let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
+                is_moved.then_some(&self.partitions[*index].replicas)
+            })
+            .map(|replicas| (name, replicas))
+        };
+        if let Some((name, replicas)) = self.leaderless.iter().find_map(sources) {
+            let sentence = format!(
+                "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
+            );
+            return Err(refused(ErrorCode::LEADER_NOT_AVAILABLE, sentence));
+        }
+        let mut report = self.report(&plan.moves);
+        if plan.fewer_racks > 0 {
+            let count = plan.fewer_racks;
+            report
+                .notes
+                .push(format!("{count} partitions end in fewer racks, because no other rack has a broker for them"));
+        }
+        Ok(report)
+    }
+
+    /// Returns the moves in progress and these new ones, with their effect on each broker.
+    pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> Report {
+        let mut loads: BTreeMap<NodeId, [Load; 2]> =
+            self.brokers.iter().map(|broker| (broker.id, Default::default())).collect();
+        let mut add = |when: usize, replicas: &[NodeId], bytes: u64| {
+            for (position, id) in replicas.iter().enumerate() {
+                let load = &mut loads.entry(*id).or_default()[when];
+                load.bytes = load.bytes.saturating_add(bytes);
+                load.replicas += 1;
+                load.leaders += usize::from(position == 0);
+            }
+        };
+        let mut moves = self.moving.clone();
+        for (index, (name, Partition { replicas, bytes })) in self.names.iter().zip(&self.partitions).enumerate() {
+            let moving = self.moving.binary_search_by(|one| one.partition.cmp(name));
+            add(0, moving.map_or(replicas, |at| &self.moving[at].before), *bytes);
+            let target = planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|at| &planned[at].1);
+            add(1, target.unwrap_or(replicas), *bytes);
+            moves.extend(target.map(|target| Move::new(name.clone(), replicas.clone(), target.clone(), *bytes)));
+        }
+        let hidden = self.hidden.first().map(|topic| {
+            let count = self.hidden.len();
+            format!(
+                "{count} topics such as {topic} do not move: this user may not describe them, or they are being deleted"
+            )
+        });
+        let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();
+        Report { moves, brokers, notes: hidden.into_iter().collect(), voters: Vec::new() }
+    }
+}

@@ -1,0 +1,154 @@
+//! The cluster itself: its brokers and their log directories.
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::MetadataScope;
+use strandline_network::metadata::BrokerView;
+use strandline_protocol::ApiKey;
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
+
+use super::{Admin, Each, outcome};
+use crate::{Result, offsets};
+
+/// The first version of DescribeCluster that can return fenced brokers.
+const WITH_FENCED: i16 = 2;
+
+/// A cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterDescription {
+    /// Its id.
+    pub id: Option<String>,
+    /// The broker for admin requests.
+    pub controller: Option<NodeId>,
+    /// Its brokers, by id.
+    pub brokers: Vec<BrokerView>,
+}
+
+/// A broker, and whether it is fenced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DescribedBroker {
+    /// Its id and address.
+    pub broker: BrokerView,
+    /// Whether it may neither lead partitions nor serve clients, because it is down or starting.
+    pub is_fenced: bool,
+}
+
+/// A log directory of a broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogDir {
+    /// Its path.
+    pub path: String,
+    /// The size of its volume in bytes; `None` if the broker did not return it.
+    pub total_bytes: Option<i64>,
+    /// The free space of its volume in bytes; `None` if the broker did not return it.
+    pub usable_bytes: Option<i64>,
+    /// Whether it gets no new replicas.
+    pub is_cordoned: bool,
+    /// The replicas in it.
+    pub replicas: Vec<LogDirReplica>,
+}
+
+/// A replica in a log directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogDirReplica {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// Its size, in bytes.
+    pub size: i64,
+    /// Its distance from the high watermark, or from the current replica if it is being moved here.
+    pub offset_lag: i64,
+    /// Whether it is being moved here.
+    pub is_future: bool,
+    /// The size of the records that are only in the object store, in bytes; `None` if the store does not respond. Only
+    /// Strandline's leaders report it, and other replicas have 0.
+    pub remote_size: Option<i64>,
+    /// How far the topic's Iceberg table is behind in milliseconds, if this replica commits one.
+    pub table_lag_ms: Option<i64>,
+}
+
+impl Admin {
+    /// Returns the cluster's id and brokers.
+    ///
+    /// # Errors
+    /// The errors of the request.
+    pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
+        let view =
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
+        let mut brokers: Vec<_> = view.brokers.values().cloned().collect();
+        brokers.sort_by_key(|broker| broker.id);
+        Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })
+    }
+
+    /// Returns all registered brokers, by id; from a cluster before Kafka 4.0 only brokers that are not fenced.
+    ///
+    /// # Errors
+    /// The errors of the request.
+    pub async fn describe_brokers(&self) -> Result<Vec<DescribedBroker>> {
+        let include_fenced_brokers = self.lists_fenced_brokers().await?;
+        let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
+        let response = self.ask(&request).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
+        let described = response.brokers.into_iter().map(|broker| DescribedBroker {
+            broker: BrokerView {
+                id: broker.broker_id,
+                host: broker.host.to_string(),
+                port: u16::try_from(broker.port).unwrap_or(0),
+                rack: broker.rack.map(|rack| rack.to_string()),
+            },
+            is_fenced: broker.is_fenced,
+        });
+        let mut brokers: Vec<DescribedBroker> = described.collect();
+        brokers.sort_by_key(|described| described.broker.id);
+        Ok(brokers)
+    }
+
+    pub(super) async fn lists_fenced_brokers(&self) -> Result<bool> {
+        Ok(self.version_of(ApiKey::DescribeCluster).await? >= WITH_FENCED)
+    }
+
+    /// Returns the log directories of these brokers, or of all. If a directory has failed, the result of its broker is
+    /// an error.
+    ///
+    /// # Errors
+    /// The errors of the metadata request; the result has the error of each broker.
+    pub async fn describe_log_dirs(&self, brokers: &[NodeId]) -> Result<Each<NodeId, Vec<LogDir>>> {
+        let mut all = brokers.to_vec();
+        if all.is_empty() {
+            all = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
+        }
+        let mut each = Vec::new();
+        for node in all {
+            each.push((node, self.log_dirs_of(node).await));
+        }
+        Ok(each)
+    }
+
+    pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
+        let response = self.ask_broker(node, &DescribeLogDirsRequest { topics: None }).await?;
+        outcome(response.error_code, None, || format!("log dirs of broker {node}"), ())?;
+        let known = |bytes: i64| (bytes >= 0).then_some(bytes);
+        let dirs = response.results.into_iter().map(|dir| {
+            let replicas = dir.topics.iter().flat_map(|topic| {
+                let name = topic.name.to_string();
+                topic.partitions.iter().map(move |replica| LogDirReplica {
+                    partition: TopicPartition::new(name.clone(), replica.partition_index),
+                    size: replica.partition_size,
+                    offset_lag: replica.offset_lag,
+                    is_future: replica.is_future_key,
+                    remote_size: known(replica.remote_size),
+                    table_lag_ms: known(replica.table_lag_ms),
+                })
+            });
+            let described = LogDir {
+                path: dir.log_dir.to_string(),
+                total_bytes: known(dir.total_bytes),
+                usable_bytes: known(dir.usable_bytes),
+                is_cordoned: dir.is_cordoned,
+                replicas: replicas.collect(),
+            };
+            outcome(dir.error_code, None, || format!("log dir {} of broker {node}", dir.log_dir), described)
+        });
+        dirs.collect()
+    }
+}

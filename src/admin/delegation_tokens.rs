@@ -1,0 +1,150 @@
+//! Delegation tokens: create, renew, expire and describe them.
+
+use std::time::Duration;
+
+use strandline_common::ids::Timestamp;
+use strandline_common::principal::Principal;
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::Str;
+use strandline_protocol::messages::create_delegation_token::{CreatableRenewers, CreateDelegationTokenRequest};
+use strandline_protocol::messages::describe_delegation_token::{
+    DescribeDelegationTokenOwner, DescribeDelegationTokenRequest, DescribedDelegationToken,
+};
+use strandline_protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
+use strandline_protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
+use strandline_security::{Secret, delegation};
+
+use super::{Admin, outcome};
+
+/// A delegation token. A client logs in with it by SCRAM: the id is the user, and the HMAC the password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DelegationToken {
+    /// Its id.
+    pub id: String,
+    /// Its HMAC in base64.
+    pub hmac: Secret,
+    /// The principal that it acts for.
+    pub owner: Principal,
+    /// The principal that created it; `None` if the broker is older than Kafka 3.3.
+    pub requester: Option<Principal>,
+    /// The principals that may renew it besides the owner.
+    pub renewers: Vec<Principal>,
+    /// When it was created.
+    pub issued: Timestamp,
+    /// When it expires, unless it is renewed.
+    pub expires: Timestamp,
+    /// The end of its lifetime: it cannot be renewed beyond that.
+    pub max: Timestamp,
+}
+
+impl Admin {
+    /// Creates a token for `owner`, or for the client itself. `renewers` may renew it too. It can be renewed until
+    /// `max_lifetime` has passed, at most for the time that the brokers allow.
+    ///
+    /// # Errors
+    /// DELEGATION_TOKEN_AUTH_DISABLED if the brokers have no `delegation.token.secret.key`;
+    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the client has no authentication, or logged in with a token;
+    /// DELEGATION_TOKEN_AUTHORIZATION_FAILED if it may not create tokens for this owner.
+    pub async fn create_delegation_token(
+        &self,
+        owner: Option<&Principal>,
+        renewers: &[Principal],
+        max_lifetime: Option<Duration>,
+    ) -> Result<DelegationToken> {
+        let renewer = |one: &Principal| CreatableRenewers { principal_type: kind(one), principal_name: name(one) };
+        let request = CreateDelegationTokenRequest {
+            owner_principal_type: owner.map(kind),
+            owner_principal_name: owner.map(name),
+            renewers: renewers.iter().map(renewer).collect(),
+            max_lifetime_ms: millis(max_lifetime),
+        };
+        let created = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(created.error_code, None, || "create a delegation token".to_owned(), ())?;
+        Ok(DelegationToken {
+            id: created.token_id.to_string(),
+            hmac: delegation::password(&created.hmac),
+            owner: principal(&created.principal_type, &created.principal_name),
+            requester: requester(&created.token_requester_principal_type, &created.token_requester_principal_name),
+            renewers: renewers.to_vec(),
+            issued: created.issue_timestamp_ms,
+            expires: created.expiry_timestamp_ms,
+            max: created.max_timestamp_ms,
+        })
+    }
+
+    /// Renews the token with this HMAC for `period`, at most for the time that the brokers allow. Returns when it
+    /// expires.
+    ///
+    /// # Errors
+    /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither
+    /// the owner nor a renewer.
+    pub async fn renew_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
+        let request = RenewDelegationTokenRequest { hmac: bytes(hmac)?.into(), renew_period_ms: millis(period) };
+        let renewed = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(renewed.error_code, None, || "renew a delegation token".to_owned(), renewed.expiry_timestamp_ms)
+    }
+
+    /// Lets the token with this HMAC expire after `period`, or deletes it at once. Returns when it expires.
+    ///
+    /// # Errors
+    /// The same as for [`Admin::renew_delegation_token`].
+    pub async fn expire_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
+        let request = ExpireDelegationTokenRequest { hmac: bytes(hmac)?.into(), expiry_time_period_ms: millis(period) };
+        let expired = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(expired.error_code, None, || "expire a delegation token".to_owned(), expired.expiry_timestamp_ms)
+    }
+
+    /// Returns the tokens that the client may see, with their HMACs; only those that one of `owners` owns or may renew,
+    /// if there are any.
+    ///
+    /// # Errors
+    /// The same as for [`Admin::create_delegation_token`].
+    pub async fn describe_delegation_tokens(&self, owners: Option<&[Principal]>) -> Result<Vec<DelegationToken>> {
+        let owner =
+            |one: &Principal| DescribeDelegationTokenOwner { principal_type: kind(one), principal_name: name(one) };
+        let owners = owners.map(|owners| owners.iter().map(owner).collect());
+        let request = DescribeDelegationTokenRequest { owners };
+        let described = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(described.error_code, None, || "describe the delegation tokens".to_owned(), ())?;
+        Ok(described.tokens.into_iter().map(read).collect())
+    }
+}
+
+fn read(token: DescribedDelegationToken) -> DelegationToken {
+    DelegationToken {
+        id: token.token_id.to_string(),
+        hmac: delegation::password(&token.hmac),
+        owner: principal(&token.principal_type, &token.principal_name),
+        requester: requester(&token.token_requester_principal_type, &token.token_requester_principal_name),
+        renewers: token.renewers.iter().map(|one| principal(&one.principal_type, &one.principal_name)).collect(),
+        issued: token.issue_timestamp,
+        expires: token.expiry_timestamp,
+        max: token.max_timestamp,
+    }
+}
+
+fn kind(principal: &Principal) -> Str {
+    Str::from(principal.kind.as_str())
+}
+
+fn name(principal: &Principal) -> Str {
+    Str::from(principal.name.as_str())
+}
+
+fn principal(kind: &str, name: &str) -> Principal {
+    Principal { kind: kind.to_owned(), name: name.to_owned() }
+}
+
+fn requester(kind: &str, name: &str) -> Option<Principal> {
+    (!kind.is_empty()).then(|| principal(kind, name))
+}
+
+/// Returns a duration for a request; -1 if there is none.
+fn millis(duration: Option<Duration>) -> i64 {
+    duration.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
+}
+
+fn bytes(hmac: &Secret) -> Result<Vec<u8>> {
+    let invalid = "the HMAC of a delegation token must be base64, as it was returned when the token was created";
+    delegation::hmac_of(hmac).ok_or_else(|| ClientError::invalid(invalid.to_owned()))
+}

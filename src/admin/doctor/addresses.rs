@@ -1,0 +1,184 @@
+//! Judges the bootstrap servers and the addresses that the brokers advertise.
+
+use strandline_common::ids::NodeId;
+use strandline_connection::ClientError;
+use strandline_connection::Stage;
+
+use super::facts::{Facts, Failure, Tried};
+use super::report::{Code, Report, counted, some};
+
+/// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
+/// nothing else is known.
+pub(super) fn judge(facts: &Facts, report: &mut Report) -> bool {
+    let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
+    for tried in &facts.bootstrap {
+        let Some(failure) = &tried.failure else { continue };
+        let (code, text) = bootstrap(tried, failure);
+        // The other servers are sufficient.
+        match reached {
+            Some(_) => report.warning(code, text),
+            None => report.problem(code, text),
+        }
+    }
+    let Some(reached) = reached else { return false };
+    if let Some(error) = &facts.no_metadata {
+        let (code, advice) = match error {
+            // A listener with a login answers ApiVersions and closes the connection at any other request.
+            ClientError::Disconnected { .. } if !facts.logs_in => (
+                Code::LoginFailed,
+                "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
+            ),
+            _ => (Code::NoMetadata, "look into its log"),
+        };
+        report.problem(code, format!("{} does not describe the cluster ({error}): {advice}.", reached.address()));
+        return false;
+    }
+    advertised(facts, reached, report);
+    true
+}
+
+fn bootstrap(tried: &Tried, failure: &Failure) -> (Code, String) {
+    let address = tried.address();
+    match failure {
+        Failure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
+        Failure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
+        failure => {
+            let (cause, advice) = explained(tried, failure);
+            (Code::BootstrapUnreachable, format!("Bootstrap server {address} cannot be reached: {cause}{advice}."))
+        }
+    }
+}
+
+/// Returns why an address cannot be reached, and what to do.
+fn explained(tried: &Tried, failure: &Failure) -> (String, &'static str) {
+    match failure {
+        Failure::Unresolved => {
+            (format!("this host cannot resolve the name {}", tried.host), "; check its spelling, and DNS")
+        }
+        Failure::Refused => {
+            ("nothing listens on this port".to_owned(), "; check the port, and whether the broker is running")
+        }
+        Failure::Silent(Stage::Connecting) => ("it does not answer".to_owned(), "; check the address and firewalls"),
+        Failure::Silent(stage) => (stage.silence().to_owned(), ""),
+        Failure::Tls(cause) | Failure::Other(cause) => (cause.to_string(), ""),
+        Failure::Login(error) => (error.clone(), ""),
+    }
+}
+
+/// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
+fn advertised(facts: &Facts, reached: &Tried, report: &mut Report) {
+    let failed: Vec<(NodeId, &Tried, &Failure)> =
+        facts.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
+    let (refused, unreachable): (Vec<_>, Vec<_>) =
+        failed.iter().partition(|(_, _, failure)| matches!(failure, Failure::Tls(_) | Failure::Login(_)));
+    for (id, tried, failure) in refused {
+        let (code, text) = bootstrap(tried, failure);
+        report.problem(code, format!("Broker {id}: {text}"));
+    }
+    // A client that has reached the bootstrap server continues at the advertised addresses, so these must be reachable
+    // from its host.
+    match unreachable[..] {
+        [] => {}
+        [(id, tried, failure)] => {
+            let (cause, _) = explained(tried, failure);
+            let example = match facts.brokers.len() {
+                1 => format!(", such as {}", reached.address()),
+                _ => String::new(),
+            };
+            report.problem(
+                Code::AdvertisedUnreachable,
+                format!(
+                    "Broker {id} advertises {}, which this host cannot reach ({cause}): set advertised.listeners of the \
+                     broker to an address that its clients can reach{example}.",
+                    tried.address()
+                ),
+            );
+        }
+        _ => {
+            let each = unreachable.iter().map(|(id, tried, failure)| {
+                format!("broker {id} at {}: {}", tried.address(), explained(tried, failure).0)
+            });
+            report.problem(
+                Code::AdvertisedUnreachable,
+                format!(
+                    "{} of {} advertise addresses that this host cannot reach ({}): set advertised.listeners of each \
+                     broker to an address that its clients can reach.",
+                    unreachable.len(),
+                    counted(facts.brokers.len(), "broker"),
+                    some(each),
+                ),
+            );
+        }
+    }
+    if failed.is_empty() && !facts.brokers.is_empty() {
+        let addresses = some(facts.brokers.iter().map(|(_, tried)| tried.address()));
+        let text = match facts.brokers.len() {
+            1 => format!("The broker answers at its advertised address, {addresses}."),
+            many => format!("All {many} brokers answer at their advertised addresses: {addresses}."),
+        };
+        report.fine(Code::Reachable, text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::report::Severity;
+    use crate::doctor::testing::{found, tried};
+
+    fn bootstrap_only(failure: Failure) -> Facts {
+        Facts { bootstrap: vec![tried("kafka", Some(failure))], ..Facts::default() }
+    }
+
+    fn facts(brokers: &[(NodeId, &str, Option<Failure>)]) -> Facts {
+        let brokers = brokers.iter().map(|(id, host, failure)| (*id, tried(host, failure.clone()))).collect();
+        Facts { bootstrap: vec![tried("kafka", None)], brokers, ..Facts::default() }
+    }
+
+    #[test]
+    fn an_unreachable_bootstrap_server_is_named_with_the_reason() {
+        let text = found(&bootstrap_only(Failure::Unresolved), Code::BootstrapUnreachable);
+        assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
+        let text = found(&bootstrap_only(Failure::Refused), Code::BootstrapUnreachable);
+        assert!(text.contains("nothing listens on this port"), "{text}");
+        let text = found(&bootstrap_only(Failure::Silent(Stage::Asking)), Code::BootstrapUnreachable);
+        assert!(text.contains("does it expect TLS"), "{text}");
+        assert!(found(&bootstrap_only(Failure::Tls("why".into())), Code::TlsFailed).contains("why"));
+        assert!(found(&bootstrap_only(Failure::Login("login as bob".into())), Code::LoginFailed).contains("bob"));
+    }
+
+    #[test]
+    fn one_of_several_bootstrap_servers_is_only_a_warning() {
+        let mut facts = facts(&[]);
+        facts.bootstrap.push(tried("other", Some(Failure::Refused)));
+        assert_eq!(facts.report().findings[0].severity, Severity::Warning);
+    }
+
+    #[test]
+    fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
+        let text = found(&facts(&[(1, "localhost", Some(Failure::Refused))]), Code::AdvertisedUnreachable);
+        assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
+    }
+
+    #[test]
+    fn many_unreachable_brokers_are_one_finding() {
+        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(Failure::Unresolved))).collect();
+        let facts = facts(&brokers);
+        assert!(found(&facts, Code::AdvertisedUnreachable).contains("100 of 100 brokers"));
+        assert_eq!(facts.report().findings.iter().filter(|one| one.severity == Severity::Problem).count(), 1);
+    }
+
+    #[test]
+    fn reachable_brokers_are_fine() {
+        assert!(found(&facts(&[(1, "a", None), (2, "b", None)]), Code::Reachable).contains("a:9092, b:9092"));
+    }
+
+    #[test]
+    fn a_broker_that_closes_the_connection_may_require_a_login() {
+        let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
+        let mut facts = Facts { no_metadata: Some(error), ..facts(&[]) };
+        assert!(found(&facts, Code::LoginFailed).contains("SASL_PLAINTEXT"));
+        facts.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
+        found(&facts, Code::NoMetadata);
+    }
+}

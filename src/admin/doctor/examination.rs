@@ -1,0 +1,482 @@
+//! Collects the facts: connects to every address, and requests the rest from the brokers that answer.
+//!
+//! Addresses are tried in parallel. Each step has a time limit, and so has the whole examination. A step that fails or is
+//! late leaves its facts unknown, and the judgement says so.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_connection::{ClientError, Connector, Result};
+use strandline_connection::{Connection, Stage};
+use strandline_network::config::NetworkConfig;
+use strandline_network::metadata::ClusterView;
+use strandline_network::offsets::{EARLIEST, LATEST, list_offsets_each};
+use strandline_network::{MetadataScope, Network};
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::Question;
+use super::facts::{
+    Facts, Failure, GroupFacts, GroupMoment, Observed, Offsets, OpenTransaction, Owner, Rights, TopicFacts, Tried,
+};
+use super::topics::similar;
+use crate::Admin;
+use crate::configs::Resource;
+use crate::record_counts::OffsetRange;
+use crate::transactions::HangingTransaction;
+
+/// The time limit of the whole examination: a later step ends at once.
+const TOTAL: Duration = Duration::from_secs(16);
+/// The time limit of an attempt to connect, with TLS and authentication.
+const CONNECT: Duration = Duration::from_secs(4);
+/// The time limit of each other step.
+const LIMIT: Duration = Duration::from_secs(3);
+/// The time between the two looks at an active group.
+const APART: Duration = Duration::from_secs(1);
+/// The number of topics whose configs are requested if no topic is in question.
+const CONFIGS: usize = 20;
+/// The first version of Metadata that can leave missing topics missing.
+const WITHOUT_CREATION: i16 = 4;
+/// The first version of Metadata that returns what the user may do.
+const WITH_RIGHTS: i16 = 8;
+
+/// An examination in progress, with connections of its own, which are closed when it is dropped.
+#[derive(Debug)]
+pub(super) struct Examination<'a> {
+    question: &'a Question,
+    network: Arc<Network>,
+    admin: Admin,
+    /// When the examination ends, on the monotonic clock.
+    deadline: Duration,
+}
+
+impl Drop for Examination<'_> {
+    fn drop(&mut self) {
+        self.network.close();
+    }
+}
+
+impl<'a> Examination<'a> {
+    /// Creates an examination that uses this configuration with short timeouts.
+    pub(super) fn new(connector: &Connector, config: &NetworkConfig, question: &'a Question) -> Examination<'a> {
+        let config = NetworkConfig {
+            connect_timeout: config.connect_timeout.min(CONNECT),
+            request_timeout: config.request_timeout.min(LIMIT),
+            ..config.clone()
+        };
+        let network = Network::new(connector.clone(), config);
+        let deadline = connector.clock.monotonic() + TOTAL;
+        Examination { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
+    }
+
+    fn clock(&self) -> &SharedClock {
+        &self.network.connector().clock
+    }
+
+    /// Waits for `limit`, but not beyond the end of the examination.
+    async fn wait(&self, limit: Duration) {
+        let left = self.deadline.saturating_sub(self.clock().monotonic());
+        self.clock().sleep(limit.min(left)).await;
+    }
+
+    /// Returns the result of `work`, or a timeout after the time limit.
+    async fn limited<T>(&self, what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            result = work => result,
+            () = self.wait(LIMIT) => Err(ClientError::timeout(what, LIMIT)),
+        }
+    }
+
+    /// Collects the facts.
+    pub(super) async fn facts(&self) -> Facts {
+        let config = self.network.config();
+        let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
+        let mut facts = Facts {
+            now: self.clock().now(),
+            logs_in: config.security.login.is_some(),
+            bootstrap: join_all(bootstrap).await,
+            names_topics: !self.question.topics.is_empty(),
+            reader: self.question.reader.clone(),
+            ..Facts::default()
+        };
+        if facts.bootstrap.iter().all(|tried| tried.failure.is_some()) {
+            return facts;
+        }
+        let view = match self.limited("the metadata", self.network.refresh(MetadataScope::All, false)).await {
+            Ok(view) => view,
+            Err(error) => return Facts { no_metadata: Some(error), ..facts },
+        };
+        facts.brokers = self.brokers(&view, &facts.bootstrap).await;
+        let group = async {
+            match &self.question.group {
+                Some(id) => Some(self.group(id).await),
+                None => None,
+            }
+        };
+        let (quorum, group) = tokio::join!(self.quorum(), group);
+        (facts.quorum, facts.group) = (Some(quorum), group);
+        // The committed offsets were requested before the ends of the partitions, and so cannot be beyond them.
+        facts.topics = self.topics(&view, facts.group.as_ref()).await;
+        self.add_offsets(&view, &mut facts).await;
+        facts.transactions = self.transactions(&facts).await;
+        self.look_again(&mut facts).await;
+        facts.now = self.clock().now();
+        facts
+    }
+
+    async fn try_address(&self, host: &str, port: u16) -> Tried {
+        let (connector, stage) = (self.network.connector(), Mutex::new(Stage::default()));
+        let options = self.network.config().connections();
+        let failure = tokio::select! {
+            dialed = Connection::dial_watched(connector, host, port, options, &stage) => match dialed {
+                Ok(connection) => {
+                    self.network.adopt(host, port, connection);
+                    None
+                }
+                Err(error) => Some(Failure::new(&error, *stage.lock())),
+            },
+            () = self.wait(CONNECT) => Some(Failure::Silent(*stage.lock())),
+        };
+        Tried { host: host.to_owned(), port, failure }
+    }
+
+    /// Tries the advertised address of each broker.
+    async fn brokers(&self, view: &ClusterView, bootstrap: &[Tried]) -> Vec<(i32, Tried)> {
+        let mut brokers: Vec<_> = view.brokers.values().collect();
+        brokers.sort_by_key(|broker| broker.id);
+        let each = brokers.into_iter().map(|broker| async {
+            let known = bootstrap.iter().find(|tried| tried.host == broker.host && tried.port == broker.port);
+            let tried = match known {
+                Some(tried) => tried.clone(),
+                None => self.try_address(&broker.host, broker.port).await,
+            };
+            (broker.id, tried)
+        });
+        join_all(each).await
+    }
+
+    async fn quorum(&self) -> Result<Observed> {
+        let (began, since) = (self.clock().now(), self.clock().monotonic());
+        let quorum = self.limited("DescribeQuorum", self.admin.describe_quorum()).await?;
+        let within = self.clock().monotonic().saturating_sub(since);
+        Ok(Observed { quorum, at: began + within.as_millis() as Timestamp / 2, within })
+    }
+
+    async fn group(&self, id: &str) -> GroupFacts {
+        let first = self.group_now(id).await;
+        let is_missing = match &first.described {
+            Ok(described) => described.state == "Dead",
+            Err(error) => error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND),
+        };
+        let mut near = None;
+        if is_missing && let Ok(groups) = self.limited("the groups", self.admin.list_groups()).await {
+            near = similar(id, groups.iter().map(|group| group.id.as_str()));
+        }
+        GroupFacts { id: id.to_owned(), similar: near, first, unread: HashMap::new(), second: None }
+    }
+
+    /// Requests the state and the committed offsets of a group.
+    async fn group_now(&self, id: &str) -> GroupMoment {
+        let ids = [id.to_owned()];
+        let describing = async {
+            let described = self.admin.describe_groups(&ids).await?.pop();
+            described.map_or_else(|| Err(ClientError::invalid("the coordinator did not answer")), |(_, group)| group)
+        };
+        let (described, committed) = tokio::join!(
+            self.limited("the description of the group", describing),
+            self.limited("the committed offsets", self.admin.group_offsets(id, None)),
+        );
+        let (committed, jobs) = match &described {
+            Ok(group) if group.is_share_group() => match self.limited("the jobs", self.admin.offsets_of(group)).await {
+                Ok(offsets) => (Ok(offsets.committed), offsets.jobs),
+                Err(error) => (Err(error), HashMap::new()),
+            },
+            _ => (committed, HashMap::new()),
+        };
+        GroupMoment { described, committed, jobs, ends: HashMap::new() }
+    }
+
+    /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.
+    async fn topics(&self, view: &ClusterView, group: Option<&GroupFacts>) -> Vec<TopicFacts> {
+        let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
+        if let (true, Some(group)) = (names.is_empty(), group) {
+            let committed = group.first.committed.iter().flat_map(HashMap::keys);
+            let members = group.first.described.iter().flat_map(|described| &described.members);
+            let partitions = committed.chain(members.flat_map(|member| &member.assignment));
+            // A group keeps the offsets of deleted topics for some time.
+            let existing = partitions.filter(|partition| view.topics.contains_key(partition.topic.as_str()));
+            names = existing.map(|partition| partition.topic.clone()).collect();
+        }
+        let is_in_question = !names.is_empty() || group.is_some();
+        if !is_in_question {
+            names = view.topics.keys().map(|name| name.to_string()).collect();
+        }
+        let details = match is_in_question {
+            true => self.limited("the topics", self.details(&names)).await.unwrap_or_default(),
+            false => HashMap::new(),
+        };
+        let mut topics: Vec<TopicFacts> = names
+            .into_iter()
+            .map(|name| {
+                let (code, rights) =
+                    details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
+                let found = view.topics.get(name.as_str()).cloned().ok_or(code);
+                let known = || similar(&name, view.topics.keys().map(|known| &**known));
+                let similar = if found.is_err() { known() } else { None };
+                TopicFacts { name, is_in_question, found, similar, rights, min_isr: None, offsets: BTreeMap::new() }
+            })
+            .collect();
+        self.add_min_isr(&mut topics).await;
+        topics
+    }
+
+    /// Requests each topic by its name, which returns why it is not described, and what the user may do with it.
+    async fn details(&self, names: &BTreeSet<String>) -> Result<HashMap<String, (ErrorCode, Option<Rights>)>> {
+        let connection = self.network.any().await?;
+        let version = connection.version(ApiKey::Metadata)?;
+        if version < WITHOUT_CREATION {
+            return Ok(HashMap::new());
+        }
+        let topic = |name: &String| MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() };
+        let request = MetadataRequest {
+            topics: Some(names.iter().map(topic).collect()),
+            allow_auto_topic_creation: false,
+            include_topic_authorized_operations: version >= WITH_RIGHTS,
+            ..Default::default()
+        };
+        let response = connection.call(&request).await?;
+        let details = response.topics.into_iter().filter_map(|topic| {
+            let may = |operation: Operation| topic.topic_authorized_operations & (1 << operation as i8) != 0;
+            // A user who sees a topic may describe it. Otherwise the broker did not compute the operations.
+            let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
+            let rights = is_known.then(|| Rights { read: may(Operation::Read), write: may(Operation::Write) });
+            Some((topic.name?.to_string(), (topic.error_code, rights)))
+        });
+        Ok(details.collect())
+    }
+
+    /// Requests `min.insync.replicas` of the topics where it matters.
+    async fn add_min_isr(&self, topics: &mut [TopicFacts]) {
+        let matters = |topic: &&TopicFacts| {
+            topic.found.is_ok()
+                && (topic.is_in_question || topic.partitions().any(|(_, one)| one.isr.len() < one.replicas.len()))
+        };
+        let resources: Vec<Resource> =
+            topics.iter().filter(matters).take(CONFIGS).map(|topic| Resource::Topic(topic.name.clone())).collect();
+        let Ok(described) = self.limited("the configs", self.admin.describe_configs(&resources, false)).await else {
+            return;
+        };
+        for (resource, configs) in described {
+            let (Resource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
+            let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
+            let min = min.and_then(|config| config.value?.parse().ok());
+            topics.iter_mut().filter(|topic| topic.name == name).for_each(|topic| topic.min_isr = min);
+        }
+    }
+
+    /// Requests the offsets of the topics in question from the leaders that this host can reach.
+    async fn add_offsets(&self, view: &ClusterView, facts: &mut Facts) {
+        let reached: HashSet<i32> =
+            facts.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
+        let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+        let partitions = partitions.map(|(name, _)| name).filter(|name| {
+            view.leader(&name.topic, name.partition).is_some_and(|(leader, _)| reached.contains(&leader))
+        });
+        let wanted: Vec<TopicPartition> = partitions.collect();
+        let (starts, ends) = tokio::join!(self.list(&wanted, EARLIEST, false), self.list(&wanted, LATEST, false));
+        // Requested after the ends: a last stable offset that is still before the end is held back by a transaction.
+        let stable = match ends.is_empty() {
+            true => HashMap::new(),
+            false => self.list(&wanted, LATEST, true).await,
+        };
+        for topic in &mut facts.topics {
+            let found = topic.partitions().filter_map(|(name, _)| {
+                let (start, end) = (*starts.get(&name)?, *ends.get(&name)?);
+                let stable = stable.get(&name).copied().unwrap_or(end);
+                Some((name.partition, Offsets { start, end, stable }))
+            });
+            topic.offsets = found.collect();
+        }
+        if let Some(group) = &mut facts.group
+            && let Ok(committed) = &group.first.committed
+        {
+            let from = |name: &TopicPartition| committed.get(name).map(|committed| committed.offset);
+            let range = |(name, end): (&TopicPartition, &Offset)| {
+                Some((name.clone(), from(name).or_else(|| starts.get(name).copied())?, *end))
+            };
+            let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
+            let counts = self.admin.count_records(&ranges, APART).await;
+            group.unread = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
+            group.first.ends = ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
+        }
+    }
+
+    /// Returns the offset of each partition whose leader answers in time.
+    async fn list(
+        &self,
+        partitions: &[TopicPartition],
+        timestamp: Timestamp,
+        read_committed: bool,
+    ) -> HashMap<TopicPartition, Offset> {
+        let wanted: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
+        let mut found = HashMap::new();
+        let asking = list_offsets_each(&self.network, &wanted, read_committed, |results| {
+            let listed = results.into_iter().filter_map(|(name, result)| Some((name, result.ok()?.offset)));
+            found.extend(listed);
+        });
+        tokio::select! {
+            () = asking => {}
+            () = self.wait(LIMIT) => {}
+        }
+        found
+    }
+
+    /// Returns the transactions that hold back records of the topics in question.
+    async fn transactions(&self, facts: &Facts) -> Vec<OpenTransaction> {
+        let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
+        for topic in &facts.topics {
+            let held = topic.offsets.iter().filter(|(_, offsets)| offsets.stable < offsets.end);
+            blocked.extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.stable)));
+        }
+        if blocked.is_empty() {
+            return Vec::new();
+        }
+        let topics: BTreeSet<String> = blocked.keys().map(|partition| partition.topic.clone()).collect();
+        let topics = Vec::from_iter(topics);
+        let Ok(mut open) = self.limited("the open transactions", self.admin.open_transactions(&topics)).await else {
+            // The broker cannot name the producers.
+            let unnamed = blocked.into_iter().map(|(partition, first_offset)| OpenTransaction {
+                partition,
+                first_offset,
+                producer: -1,
+                last_timestamp: facts.now,
+                owner: Owner::Unknown,
+            });
+            return unnamed.collect();
+        };
+        open.retain(|one| blocked.contains_key(&one.partition));
+        let owners = self.limited("their transactional ids", self.owners(&topics, &open)).await.ok();
+        let open = open.into_iter().filter_map(|one| {
+            let owner = match &owners {
+                // A transaction without an owner has ended meanwhile.
+                Some(owners) => owners.get(&one.producer_id)?.clone(),
+                None => Owner::Unknown,
+            };
+            Some(OpenTransaction {
+                partition: one.partition,
+                first_offset: one.first_offset,
+                producer: one.producer_id,
+                last_timestamp: one.last_timestamp,
+                owner,
+            })
+        });
+        open.collect()
+    }
+
+    /// Returns the transactional id of each of these producers, if its transaction is still open.
+    async fn owners(&self, topics: &[String], open: &[HangingTransaction]) -> Result<HashMap<ProducerId, Owner>> {
+        let producers: BTreeSet<ProducerId> = open.iter().map(|one| one.producer_id).collect();
+        let listed = self.admin.list_transactions(&["Ongoing".to_owned()], &Vec::from_iter(producers.clone())).await?;
+        let ids: Vec<String> = listed.iter().map(|listing| listing.id.clone()).collect();
+        let described = self.admin.describe_transactions(&ids).await?;
+        let began: HashMap<_, _> =
+            described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started))).collect();
+        let mut owners: HashMap<ProducerId, Owner> = listed
+            .into_iter()
+            .map(|listing| {
+                (listing.producer_id, Owner::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()))
+            })
+            .collect();
+        if producers.iter().any(|producer| !owners.contains_key(producer)) {
+            let hanging = self.admin.hanging_transactions(topics).await?;
+            owners.extend(hanging.into_iter().map(|one| (one.producer_id, Owner::Gone)));
+        }
+        Ok(owners)
+    }
+
+    /// Looks at the group again after a second, if it has members that should make progress.
+    async fn look_again(&self, facts: &mut Facts) {
+        let Some(group) = &facts.group else { return };
+        let Ok(described) = &group.first.described else { return };
+        let committed = group.first.committed.as_ref().ok();
+        let is_behind = group.first.ends.iter().any(|(partition, end)| {
+            committed.and_then(|committed| committed.get(partition)).is_some_and(|committed| committed.offset < *end)
+        });
+        if described.members.is_empty() || (described.state == "Stable" && !is_behind) {
+            return;
+        }
+        let partitions: Vec<TopicPartition> = group.first.ends.keys().cloned().collect();
+        self.wait(APART).await;
+        let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
+        if let Some(group) = &mut facts.group {
+            group.second = Some(GroupMoment { ends, ..second });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strandline_common::clock::Clock;
+    use strandline_config::Scope;
+    use strandline_connection::testing::{
+        Answer, FakeBroker, all_versions, connector, metadata, values, while_time_passes,
+    };
+    use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+    use strandline_protocol::messages::describe_configs::DescribeConfigsRequest;
+    use strandline_protocol::messages::describe_quorum::DescribeQuorumRequest;
+    use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+    use strandline_protocol::messages::list_groups::ListGroupsRequest;
+    use strandline_protocol::messages::list_offsets::ListOffsetsRequest;
+    use strandline_protocol::messages::metadata::MetadataResponseBroker;
+
+    use super::*;
+    use crate::doctor::{Code, examine};
+
+    #[tokio::test]
+    async fn an_address_that_never_answers_delays_the_report_by_seconds() {
+        let (broker, silent) = (FakeBroker::new(1), FakeBroker::new(1));
+        broker.on(|_: ApiVersionsRequest, _| {
+            let mut versions = all_versions();
+            versions.api_keys.retain(|api| api.api_key == ApiKey::Metadata as i16);
+            Answer::Reply(versions)
+        });
+        broker.on(|request: MetadataRequest, _| {
+            let mut response = metadata(&request, 1);
+            let second = MetadataResponseBroker { node_id: 2, host: "silent".into(), port: 9092, rack: None };
+            response.brokers.push(second);
+            Answer::Reply(response)
+        });
+        silent.on(|_: ApiVersionsRequest, _| Answer::Silence);
+        broker.join("silent", &silent);
+        let (connector, clock) = connector(&broker);
+        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+        let report = while_time_passes(&clock, examine(&connector, &config, &Question::default())).await;
+        assert!(clock.monotonic() < CONNECT + LIMIT, "{:?}", clock.monotonic());
+        let texts = |code| report.findings.iter().find(|finding| finding.code == code).unwrap().text.clone();
+        assert!(texts(Code::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
+        assert!(texts(Code::NotChecked).contains("do not support DescribeQuorum"), "{report}");
+    }
+
+    #[tokio::test]
+    async fn a_cluster_that_answers_little_is_examined_within_20_seconds() {
+        let broker = FakeBroker::new(1);
+        broker.on(|_: DescribeQuorumRequest, _| Answer::Silence);
+        broker.on(|_: FindCoordinatorRequest, _| Answer::Silence);
+        broker.on(|_: ListGroupsRequest, _| Answer::Silence);
+        broker.on(|_: DescribeConfigsRequest, _| Answer::Silence);
+        broker.on(|_: ListOffsetsRequest, _| Answer::Silence);
+        let (connector, clock) = connector(&broker);
+        let config = NetworkConfig::new(&connector, &values(Scope::Admin, &[])).unwrap();
+        let question = Question { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
+        let report = while_time_passes(&clock, examine(&connector, &config, &question)).await;
+        assert!(clock.monotonic() < Duration::from_secs(20), "{:?}", clock.monotonic());
+        let codes: Vec<Code> = report.findings.iter().map(|finding| finding.code).collect();
+        assert!(codes.contains(&Code::NoController) && codes.contains(&Code::NoCoordinator), "{report}");
+    }
+}

@@ -1,0 +1,242 @@
+//! What an examination has learnt from a cluster: plain data, from which the findings follow without I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_connection::Stage;
+use strandline_connection::{ClientError, Result};
+use strandline_network::metadata::{PartitionView, TopicView};
+use strandline_network::offsets::CommittedOffset;
+use strandline_protocol::ErrorCode;
+
+use super::report::Report;
+use super::{addresses, groups, quorum, reader, topics, transactions};
+use crate::groups::GroupDescription;
+use crate::quorum::Quorum;
+use crate::share_groups::Jobs;
+
+/// Everything that one examination has learnt.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Facts {
+    /// The time on this host.
+    pub(super) now: Timestamp,
+    /// Whether the client's configuration has a login.
+    pub(super) logs_in: bool,
+    /// The bootstrap servers.
+    pub(super) bootstrap: Vec<Tried>,
+    /// The brokers at their advertised addresses, by id.
+    pub(super) brokers: Vec<(NodeId, Tried)>,
+    /// Why no broker described the cluster.
+    pub(super) no_metadata: Option<ClientError>,
+    /// The state of the metadata quorum; `None` if it was not requested.
+    pub(super) quorum: Option<Result<Observed>>,
+    /// Whether the user has named the topics in question.
+    pub(super) names_topics: bool,
+    /// The topics, sorted by name: those in question, or all.
+    pub(super) topics: Vec<TopicFacts>,
+    /// The open transactions that hold back records of these topics.
+    pub(super) transactions: Vec<OpenTransaction>,
+    /// The group in question.
+    pub(super) group: Option<GroupFacts>,
+    /// The consumer that receives nothing.
+    pub(super) reader: Option<Reader>,
+}
+
+/// An address, and why it cannot be used, if it cannot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Tried {
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) failure: Option<Failure>,
+}
+
+/// Why an address cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// This host cannot resolve the name.
+    Unresolved,
+    /// Nothing listens on the port.
+    Refused,
+    /// No answer came in time. The attempt had come this far.
+    Silent(Stage),
+    /// TLS is not possible, for this reason.
+    Tls(Arc<str>),
+    /// The broker refuses the login: which login, the reason, and what to do.
+    Login(String),
+    /// Another error.
+    Other(Arc<str>),
+}
+
+/// The quorum, and the time on this host when its leader described it.
+#[derive(Debug, Clone)]
+pub(super) struct Observed {
+    pub(super) quorum: Quorum,
+    pub(super) at: Timestamp,
+    /// How long the request took.
+    pub(super) within: Duration,
+}
+
+/// A topic.
+#[derive(Debug, Clone)]
+pub(super) struct TopicFacts {
+    pub(super) name: String,
+    /// Whether the examination is about this topic in particular.
+    pub(super) is_in_question: bool,
+    pub(super) found: std::result::Result<Arc<TopicView>, ErrorCode>,
+    /// An existing topic with a similar name, if this one does not exist.
+    pub(super) similar: Option<String>,
+    /// Whether the user may read and write it; `None` if the broker does not say.
+    pub(super) rights: Option<Rights>,
+    /// `min.insync.replicas`, if it matters.
+    pub(super) min_isr: Option<usize>,
+    /// The offsets of each partition whose leader returned them.
+    pub(super) offsets: BTreeMap<i32, Offsets>,
+}
+
+/// What a user may do with a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rights {
+    pub(super) read: bool,
+    pub(super) write: bool,
+}
+
+/// Where a partition begins and ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Offsets {
+    /// The log start offset.
+    pub(super) start: Offset,
+    /// The high watermark.
+    pub(super) end: Offset,
+    /// The last stable offset.
+    pub(super) stable: Offset,
+}
+
+/// A transaction that holds back records of a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct OpenTransaction {
+    pub(super) partition: TopicPartition,
+    /// The offset of its first record.
+    pub(super) first_offset: Offset,
+    pub(super) producer: ProducerId,
+    /// The timestamp of the producer's last record.
+    pub(super) last_timestamp: Timestamp,
+    pub(super) owner: Owner,
+}
+
+/// The transactional id of an open transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// This one, which began its transaction at this time.
+    Id(String, Option<Timestamp>),
+    /// No coordinator knows the transaction, so nothing will end it.
+    Gone,
+    /// The coordinators did not say.
+    Unknown,
+}
+
+/// A group, as its coordinator described it, and a second later if it was active.
+#[derive(Debug, Clone)]
+pub(super) struct GroupFacts {
+    pub(super) id: String,
+    /// An existing group with a similar id, if this one does not exist.
+    pub(super) similar: Option<String>,
+    pub(super) first: GroupMoment,
+    /// The number of records after the committed offset, or after the start of the log, by partition.
+    pub(super) unread: HashMap<TopicPartition, i64>,
+    pub(super) second: Option<GroupMoment>,
+}
+
+/// A group at one moment.
+#[derive(Debug, Clone)]
+pub(super) struct GroupMoment {
+    pub(super) described: Result<GroupDescription>,
+    pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
+    /// The jobs of a share group, whose committed offsets are its start offsets.
+    pub(super) jobs: HashMap<TopicPartition, Jobs>,
+    /// The end of each partition with a committed offset.
+    pub(super) ends: HashMap<TopicPartition, Offset>,
+}
+
+/// A consumer that has received nothing: its state when the examination began.
+#[derive(Debug, Clone, Default)]
+pub struct Reader {
+    /// Its partitions, each with its position.
+    pub positions: BTreeMap<TopicPartition, Option<Offset>>,
+    /// The partitions that it has paused before the first record.
+    pub paused: BTreeSet<TopicPartition>,
+    /// The partitions that it reads from their end on, because `auto.offset.reset` is not set.
+    pub began_at_end: BTreeSet<TopicPartition>,
+    /// Whether `isolation.level` is `read_committed`.
+    pub read_committed: bool,
+}
+
+impl Facts {
+    /// Returns the findings, the most severe first.
+    pub(super) fn report(&self) -> Report {
+        let mut report = Report::default();
+        if addresses::judge(self, &mut report) {
+            quorum::judge(self, &mut report);
+            topics::judge(self, &mut report);
+            transactions::judge(self, &mut report);
+            groups::judge(self, &mut report);
+            reader::judge(self, &mut report);
+        }
+        report.sorted()
+    }
+
+    /// Returns the offsets of a partition, if its leader returned them.
+    pub(super) fn offsets(&self, partition: &TopicPartition) -> Option<Offsets> {
+        let index = self.topics.binary_search_by(|topic| topic.name.cmp(&partition.topic)).ok()?;
+        self.topics[index].offsets.get(&partition.partition).copied()
+    }
+}
+
+impl Tried {
+    /// Returns `host:port`.
+    pub(super) fn address(&self) -> String {
+        if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
+        }
+    }
+}
+
+impl Failure {
+    /// Returns the failure for the error of an attempt that had come to `stage`.
+    pub(super) fn new(error: &ClientError, stage: Stage) -> Failure {
+        match error {
+            ClientError::Timeout { .. } => Failure::Silent(stage),
+            ClientError::Tls { cause, .. } => Failure::Tls(cause.clone()),
+            // The system has no kind of its own for this error.
+            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => Failure::Unresolved,
+            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => Failure::Refused,
+            ClientError::Disconnected { cause, .. } if stage == Stage::Handshaking => Failure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if stage == Stage::Asking => Failure::Other(
+                format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
+            ),
+            ClientError::Disconnected { cause, .. } => Failure::Other(cause.clone()),
+            ClientError::Kafka { code, context, message } if stage == Stage::LoggingIn => {
+                let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
+                let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
+                let advice = match *code {
+                    ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the user and the password",
+                    _ => "",
+                };
+                Failure::Login(format!("{context} fails: {reason}{advice}"))
+            }
+            other => Failure::Other(other.to_string().into()),
+        }
+    }
+}
+
+impl TopicFacts {
+    /// Returns its partitions, if it exists.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &PartitionView)> {
+        let partitions = self.found.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();
+        (0..).zip(partitions).map(|(index, partition)| (TopicPartition::new(&self.name, index), partition))
+    }
+}

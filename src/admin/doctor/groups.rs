@@ -1,0 +1,450 @@
+//! Judges a consumer group: its coordinator, its members, who owns the partitions, its committed offsets and its lag.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_connection::ClientError;
+use strandline_protocol::ErrorCode;
+
+use super::facts::{Facts, GroupFacts, GroupMoment};
+use super::report::{Code, Report, counted, some};
+use crate::groups::{GroupDescription, GroupMember};
+
+/// The states in which members wait for their partitions.
+const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
+
+/// Adds the findings about the group in question.
+pub(super) fn judge(facts: &Facts, report: &mut Report) {
+    let Some(group) = &facts.group else { return };
+    let described = match &group.first.described {
+        Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
+        Ok(described) => described,
+        Err(error) => return refused(facts, group, error, report),
+    };
+    if described.is_share_group() {
+        return super::share_groups::judge(facts, group, described, report);
+    }
+    if !described.members.is_empty() {
+        members(facts, group, described, report);
+    }
+    match &group.first.committed {
+        Ok(_) => offsets(facts, group, described, report),
+        Err(error) => report.not_checked(&format!("the committed offsets of group {}", group.id), error),
+    }
+}
+
+fn refused(facts: &Facts, group: &GroupFacts, error: &ClientError, report: &mut Report) {
+    let id = &group.id;
+    match error.code() {
+        Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
+        Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
+            let command = format!("strandline acls create --allow User:NAME --operation read --group {id}");
+            report.problem(Code::GroupDenied, format!("This user may not use group {id}: allow it (`{command}`)."));
+        }
+        // The unreachable address is a finding of its own.
+        None if error.retriable() && facts.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
+            report.not_checked(&format!("group {id}"), "this host cannot reach its coordinator");
+        }
+        _ if error.retriable() => report.problem(
+            Code::NoCoordinator,
+            format!(
+                "The coordinator of group {id} is not available ({error}): check the brokers, and the leaders of the \
+                 topic __consumer_offsets."
+            ),
+        ),
+        _ => report.not_checked(&format!("group {id}"), error),
+    }
+}
+
+fn missing(group: &GroupFacts, report: &mut Report) {
+    let id = &group.id;
+    let advice = match &group.similar {
+        Some(similar) => format!("did you mean {similar}?"),
+        None => "check the group.id of the consumer, and whether it has ever connected.".to_owned(),
+    };
+    report.problem(Code::GroupMissing, format!("Group {id} does not exist: {advice}"));
+}
+
+fn members(facts: &Facts, group: &GroupFacts, first: &GroupDescription, report: &mut Report) {
+    let id = &group.id;
+    let later = group.second.as_ref().and_then(|moment| moment.described.as_ref().ok());
+    let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
+    let latest = later.unwrap_or(first);
+    if is_rebalancing(first) || is_rebalancing(latest) {
+        let who = some(latest.members.iter().map(named));
+        if is_rebalancing(first) && later.is_some_and(is_rebalancing) {
+            report.problem(
+                Code::Rebalancing,
+                format!(
+                    "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
+                     waits for a member that does not poll ({who}). Close an earlier consumer that is no longer used. A \
+                     member whose process has ended is removed after its session.timeout.ms; the others must poll more \
+                     often than max.poll.interval.ms."
+                ),
+            );
+        } else {
+            let text = format!(
+                "Group {id} is rebalancing: if this happens often, look for members that come and go, or poll too rarely \
+                 ({who})."
+            );
+            report.warning(Code::Rebalancing, text);
+        }
+        return;
+    }
+    let owned: BTreeSet<&TopicPartition> = latest.members.iter().flat_map(|member| &member.assignment).collect();
+    for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+        let names: Vec<_> = topic.partitions().map(|(name, _)| name).collect();
+        let free: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
+        if free.len() == names.len() {
+            // The group may still have offsets of a topic that it used to read.
+            if !facts.names_topics {
+                continue;
+            }
+            let read: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
+            let read = if read.is_empty() { "nothing".to_owned() } else { some(read) };
+            report.problem(
+                Code::NotSubscribed,
+                format!(
+                    "No member of group {id} reads topic {}, because they read {read}: check the topics that the consumer \
+                     subscribes to.",
+                    topic.name
+                ),
+            );
+        } else if !free.is_empty() {
+            let text = format!(
+                "No member of group {id} reads {}: members find new partitions within metadata.max.age.ms, or after a \
+                 restart.",
+                some(free)
+            );
+            report.warning(Code::NotSubscribed, text);
+        }
+    }
+    let idle: Vec<_> = latest.members.iter().filter(|member| member.assignment.is_empty()).map(named).collect();
+    if !idle.is_empty() && !owned.is_empty() {
+        report.warning(
+            Code::IdleMembers,
+            format!(
+                "{} of {} of group {id} read nothing ({}), because there are only {} to assign: add partitions, or stop \
+                 these members.",
+                idle.len(),
+                counted(latest.members.len(), "member"),
+                some(&idle),
+                counted(owned.len(), "partition"),
+            ),
+        );
+    }
+}
+
+/// Returns a member by its client id and host.
+fn named(member: &GroupMember) -> String {
+    let name = if member.client_id.is_empty() { &member.id } else { &member.client_id };
+    match member.host.trim_start_matches('/') {
+        "" => name.clone(),
+        host => format!("{name} at {host}"),
+    }
+}
+
+/// The committed offset and the log of a partition.
+struct Progress {
+    partition: TopicPartition,
+    committed: Option<Offset>,
+    start: Offset,
+    end: Offset,
+}
+
+fn places(facts: &Facts, moment: &GroupMoment) -> Vec<Progress> {
+    let committed = moment.committed.as_ref().ok();
+    let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+    let place = |(partition, _): (TopicPartition, _)| {
+        let offsets = facts.offsets(&partition)?;
+        let committed = committed.and_then(|all| all.get(&partition)).map(|committed| committed.offset);
+        Some(Progress { partition, committed, start: offsets.start, end: offsets.end })
+    };
+    partitions.filter_map(place).collect()
+}
+
+fn offsets(facts: &Facts, group: &GroupFacts, described: &GroupDescription, report: &mut Report) {
+    let id = &group.id;
+    let places = places(facts, &group.first);
+    let reset = |places: &[&Progress]| {
+        let topic = places.first().map_or("", |place| &place.partition.topic);
+        format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
+    };
+    let with_commit = |place: &&Progress, is_so: fn(Offset, &Progress) -> bool| {
+        place.committed.is_some_and(|committed| is_so(committed, place))
+    };
+    let beyond: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at > place.end)).collect();
+    if !beyond.is_empty() {
+        let each = beyond.iter().map(|place| {
+            format!("{} at {}, which ends at {}", place.partition, place.committed.unwrap_or(0), place.end)
+        });
+        report.problem(
+            Code::OffsetBeyondEnd,
+            format!(
+                "Group {id} has committed offsets after the end of the log ({}): the topic was probably deleted and \
+                 created again, so stop the consumers and set the offsets with {}.",
+                some(each),
+                reset(&beyond)
+            ),
+        );
+    }
+    let before: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at < place.start)).collect();
+    if !before.is_empty() {
+        let each = before.iter().map(|place| {
+            format!("{} at {}, which begins at {}", place.partition, place.committed.unwrap_or(0), place.start)
+        });
+        report.problem(
+            Code::OffsetBeforeStart,
+            format!(
+                "Records were deleted before group {id} has read them ({}): auto.offset.reset decides where it continues, \
+                 or set the offsets with {}.",
+                some(each),
+                reset(&before)
+            ),
+        );
+    }
+    let fresh: Vec<_> = places.iter().filter(|place| place.committed.is_none() && place.end > place.start).collect();
+    if !fresh.is_empty() {
+        report.warning(
+            Code::NoCommittedOffset,
+            format!(
+                "Group {id} has no committed offset in {} with records ({}): a consumer reads these records only with \
+                 auto.offset.reset=earliest.",
+                counted(fresh.len(), "partition"),
+                some(fresh.iter().map(|place| &place.partition)),
+            ),
+        );
+    }
+    // An offset beyond the log has no lag.
+    if beyond.is_empty() {
+        lag(group, described, &places, report);
+    }
+}
+
+fn lag(group: &GroupFacts, described: &GroupDescription, places: &[Progress], report: &mut Report) {
+    let id = &group.id;
+    let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
+    for place in places.iter().filter(|place| place.committed.is_some() || place.end > place.start) {
+        let from = place.committed.unwrap_or(place.start);
+        let unread = group.unread.get(&place.partition).copied().unwrap_or(place.end - from);
+        *topics.entry(&place.partition.topic).or_default() += unread.max(0);
+    }
+    let records: Offset = topics.values().sum();
+    let behind = topics.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
+    if records > 0 && described.members.is_empty() {
+        report.problem(
+            Code::GroupWithoutMembers,
+            format!(
+                "Group {id} has no members and {} to read ({}): start a consumer with this group.id, or find out why it \
+                 stopped.",
+                counted(records as usize, "record"),
+                some(behind)
+            ),
+        );
+    } else if records > 0 {
+        let grown = grown(group);
+        if grown > 0 {
+            report.warning(
+                Code::LagGrows,
+                format!(
+                    "Group {id} is {} behind, and committed nothing while {grown} more arrived within a second: if this \
+                     continues, its members are stuck, paused or too slow ({}).",
+                    counted(records as usize, "record"),
+                    some(described.members.iter().map(named)),
+                ),
+            );
+        } else {
+            let count = counted(records as usize, "record");
+            report.fine(Code::GroupLag, format!("Group {id} is {count} behind ({}).", some(behind)));
+        }
+    } else if !topics.is_empty() {
+        let text = format!(
+            "Group {id} has read every record of {}: it receives nothing until new ones arrive.",
+            some(topics.keys())
+        );
+        report.fine(Code::GroupLag, text);
+    }
+}
+
+/// Returns how many records arrived between the two moments in partitions where the group committed no progress.
+fn grown(group: &GroupFacts) -> Offset {
+    let Some(second) = &group.second else { return 0 };
+    let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
+    if after.iter().any(|(partition, now)| before.get(partition).is_none_or(|then| then.offset < now.offset)) {
+        return 0;
+    }
+    let more = |(partition, end): (&TopicPartition, &Offset)| Some(second.ends.get(partition)? - end);
+    group.first.ends.iter().filter_map(more).filter(|more| *more > 0).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use super::*;
+    use crate::doctor::facts::{Failure, Offsets};
+    use crate::doctor::testing::{found, healthy, partition, topic, tried};
+    use strandline_network::offsets::CommittedOffset;
+
+    fn member(name: &str, partitions: &[i32]) -> GroupMember {
+        GroupMember {
+            id: format!("{name}-1"),
+            instance_id: None,
+            client_id: name.to_owned(),
+            host: "/10.0.0.7".to_owned(),
+            assignment: partitions.iter().map(|index| TopicPartition::new("t", *index)).collect(),
+        }
+    }
+
+    fn moment(
+        state: &str,
+        members: Vec<GroupMember>,
+        committed: &[(i32, Offset)],
+        ends: &[(i32, Offset)],
+    ) -> GroupMoment {
+        let name = |index: i32| TopicPartition::new("t", index);
+        let described = GroupDescription {
+            id: "g".to_owned(),
+            state: state.to_owned(),
+            protocol_type: "consumer".to_owned(),
+            protocol: "range".to_owned(),
+            members,
+        };
+        let committed = committed.iter().map(|(index, offset)| (name(*index), CommittedOffset::new(*offset)));
+        let ends = ends.iter().map(|(index, end)| (name(*index), *end));
+        GroupMoment {
+            described: Ok(described),
+            committed: Ok(committed.collect()),
+            jobs: HashMap::new(),
+            ends: ends.collect(),
+        }
+    }
+
+    /// Returns the facts of a group that reads `t`, whose two partitions have the offsets 10 to 100.
+    fn with(first: GroupMoment) -> Facts {
+        let mut topic = topic("t", &[partition(Some(1), &[1], &[1]), partition(Some(1), &[1], &[1])]);
+        topic.offsets = (0..2).map(|index| (index, Offsets { start: 10, end: 100, stable: 100 })).collect();
+        let group = GroupFacts { id: "g".to_owned(), similar: None, first, unread: HashMap::new(), second: None };
+        Facts { topics: vec![topic], names_topics: true, group: Some(group), ..healthy() }
+    }
+
+    fn refused(code: ErrorCode) -> Facts {
+        let described = Err(ClientError::kafka(code, "describe group g"));
+        with(GroupMoment { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
+    }
+
+    fn reads(facts: &Facts) -> bool {
+        facts.report().findings.iter().all(|finding| finding.severity == super::super::Severity::Fine)
+    }
+
+    #[test]
+    fn a_group_that_has_read_everything_is_fine() {
+        let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
+        assert!(found(&facts, Code::GroupLag).contains("has read every record of t"));
+        assert!(reads(&facts));
+        assert!(reads(&with(moment("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
+    }
+
+    #[test]
+    fn a_missing_group_is_a_problem_in_old_and_new_clusters() {
+        let mut facts = refused(ErrorCode::GROUP_ID_NOT_FOUND);
+        found(&facts, Code::GroupMissing);
+        if let Some(group) = &mut facts.group {
+            group.similar = Some("gg".to_owned());
+        }
+        assert_eq!(found(&facts, Code::GroupMissing), "Group g does not exist: did you mean gg?");
+        found(&with(moment("Dead", Vec::new(), &[], &[])), Code::GroupMissing);
+    }
+
+    #[test]
+    fn a_denied_group_and_a_missing_coordinator_are_problems() {
+        assert!(found(&refused(ErrorCode::GROUP_AUTHORIZATION_FAILED), Code::GroupDenied).contains("--group g"));
+        found(&refused(ErrorCode::COORDINATOR_NOT_AVAILABLE), Code::NoCoordinator);
+    }
+
+    #[test]
+    fn a_coordinator_at_an_unreachable_address_is_not_a_second_problem() {
+        let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
+        let mut facts = with(GroupMoment {
+            described: Err(error),
+            committed: Ok(HashMap::new()),
+            jobs: HashMap::new(),
+            ends: HashMap::new(),
+        });
+        found(&facts, Code::NoCoordinator);
+        facts.brokers = vec![(1, tried("kafka", Some(Failure::Refused)))];
+        assert!(found(&facts, Code::NotChecked).contains("group g (this host cannot reach its coordinator)"));
+    }
+
+    #[test]
+    fn a_group_without_members_reads_nothing() {
+        let facts = with(moment("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
+        let text = found(&facts, Code::GroupWithoutMembers);
+        assert!(text.contains("no members and 10 records to read (t: 10)"), "{text}");
+    }
+
+    #[test]
+    fn a_group_that_keeps_rebalancing_is_a_problem() {
+        let rebalancing = || moment("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
+        let mut facts = with(rebalancing());
+        found(&facts, Code::Rebalancing);
+        assert!(facts.report().is_ok(), "once is not often");
+        if let Some(group) = &mut facts.group {
+            group.second = Some(rebalancing());
+        }
+        assert!(found(&facts, Code::Rebalancing).contains("slow at 10.0.0.7"));
+        assert!(!facts.report().is_ok());
+    }
+
+    #[test]
+    fn members_without_partitions_and_partitions_without_members_are_named() {
+        let all = [(0, 100), (1, 100)];
+        let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
+        let text = found(&with(moment("Stable", members, &all, &[])), Code::IdleMembers);
+        assert!(text.starts_with("1 of 3 members of group g read nothing (c at 10.0.0.7)"), "{text}");
+        let facts = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
+        assert!(found(&facts, Code::NotSubscribed).contains("reads t-1"));
+        assert!(facts.report().is_ok());
+        let mut other = member("a", &[0]);
+        other.assignment = vec![TopicPartition::new("other", 0)];
+        let facts = with(moment("Stable", vec![other], &all, &[]));
+        assert!(found(&facts, Code::NotSubscribed).contains("because they read other"));
+        assert!(!facts.report().is_ok());
+    }
+
+    #[test]
+    fn committed_offsets_outside_the_log_are_problems() {
+        let facts = with(moment("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
+        let text = found(&facts, Code::OffsetBeyondEnd);
+        assert!(text.contains("t-0 at 500, which ends at 100") && text.contains("groups reset g --topic t"), "{text}");
+        assert!(found(&facts, Code::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
+    }
+
+    #[test]
+    fn partitions_without_a_committed_offset_depend_on_auto_offset_reset() {
+        let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
+        let text = found(&facts, Code::NoCommittedOffset);
+        assert!(
+            text.contains("1 partition with records (t-1)") && text.contains("auto.offset.reset=earliest"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn lag_that_grows_without_a_commit_is_a_warning() {
+        let at = |committed, end| {
+            moment("Stable", vec![member("a", &[0, 1])], &[(0, committed), (1, 100)], &[(0, end), (1, 100)])
+        };
+        let mut facts = with(at(50, 100));
+        let mut after = |second| {
+            if let Some(group) = &mut facts.group {
+                group.second = Some(second);
+            }
+            facts.clone()
+        };
+        assert!(
+            found(&after(at(50, 130)), Code::LagGrows).contains("50 records behind, and committed nothing while 30")
+        );
+        assert!(found(&after(at(60, 130)), Code::GroupLag).contains("50 records behind"));
+    }
+}

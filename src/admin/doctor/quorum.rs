@@ -1,0 +1,143 @@
+//! Judges the metadata quorum, and compares its leader's clock with that of this host.
+//!
+//! A response to DescribeQuorum has the times of the replicas' last fetches by the leader's clock. For the leader itself
+//! this is the current time, which no other API returns.
+
+use strandline_common::ids::Timestamp;
+use strandline_connection::ClientError;
+use strandline_protocol::ErrorCode;
+
+use super::facts::{Facts, Observed};
+use super::report::{Code, Report, counted, some, span};
+
+/// How long a voter may not have fetched before it is reported, in milliseconds.
+const SILENT: i64 = 10_000;
+/// The clock difference that is reported, in milliseconds.
+const TOLERANCE: i64 = 5_000;
+
+/// Adds the findings about the metadata quorum and the clocks.
+pub(super) fn judge(facts: &Facts, report: &mut Report) {
+    const SUBJECT: &str = "the metadata quorum and the clocks";
+    match &facts.quorum {
+        None => {}
+        Some(Ok(observed)) => describe(observed, report),
+        Some(Err(ClientError::UnsupportedVersion { .. })) => {
+            report.not_checked(SUBJECT, "the brokers do not support DescribeQuorum");
+        }
+        Some(Err(error)) if error.code() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+            report.not_checked(SUBJECT, "this user may not describe the cluster");
+        }
+        // The brokers answer and pass this request on to the active controller.
+        Some(Err(error)) if error.retriable() => report.problem(
+            Code::NoController,
+            format!(
+                "No active controller answers ({error}), so no leader can be elected and no topic created: start a \
+                 majority of the controllers."
+            ),
+        ),
+        Some(Err(error)) => report.not_checked(SUBJECT, error),
+    }
+}
+
+fn describe(observed: &Observed, report: &mut Report) {
+    let quorum = &observed.quorum;
+    if quorum.leader < 0 {
+        let text =
+            "The metadata quorum has no leader, so no topic can be created: start a majority of the controllers.";
+        return report.problem(Code::NoController, text);
+    }
+    let leader = quorum.leader;
+    let now = quorum.voters.iter().find(|voter| voter.id == leader).and_then(|voter| voter.last_fetch);
+    let Some(now) = now else {
+        return report.not_checked("the clocks", "the controller does not return its time");
+    };
+    let silent: Vec<String> = quorum
+        .voters
+        .iter()
+        .filter_map(|voter| {
+            let since = now - voter.last_fetch?;
+            (since > SILENT).then(|| format!("{} for {}", voter.id, span(since)))
+        })
+        .collect();
+    if 2 * (quorum.voters.len() - silent.len()) <= quorum.voters.len() {
+        report.problem(
+            Code::NoController,
+            format!(
+                "Only {} of {} of the metadata quorum replicate its log, which is no majority: start the controllers that \
+                 are silent ({}).",
+                quorum.voters.len() - silent.len(),
+                counted(quorum.voters.len(), "voter"),
+                some(silent)
+            ),
+        );
+    } else if !silent.is_empty() {
+        let text = format!("Voters of the metadata quorum are silent ({}): check these controllers.", some(silent));
+        report.warning(Code::VoterSilent, text);
+    }
+    clock(now, observed, report);
+}
+
+fn clock(theirs: Timestamp, observed: &Observed, report: &mut Report) {
+    let (difference, leader) = (theirs - observed.at, observed.quorum.leader);
+    if difference.abs() > TOLERANCE + observed.within.as_millis() as i64 {
+        let way = if difference > 0 { "ahead of" } else { "behind" };
+        report.warning(
+            Code::ClockDiffers,
+            format!(
+                "The clock of controller {leader} is {} {way} the clock of this host, which misleads lookups by time, \
+                 retention and token logins: synchronize both by NTP.",
+                span(difference)
+            ),
+        );
+    } else {
+        let voters = counted(observed.quorum.voters.len(), "voter");
+        let text =
+            format!("Controller {leader} leads the metadata quorum of {voters}, and its clock agrees with this host.");
+        report.fine(Code::Controller, text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::testing::{found, healthy, quorum};
+
+    const NOW: Timestamp = 1_700_000_000_000;
+
+    fn with(last_fetches: &[Timestamp]) -> Facts {
+        Facts { quorum: Some(Ok(quorum(NOW, last_fetches))), ..healthy() }
+    }
+
+    #[test]
+    fn a_quorum_without_a_leader_or_a_majority_is_a_problem() {
+        let mut facts = with(&[NOW]);
+        if let Some(Ok(observed)) = &mut facts.quorum {
+            observed.quorum.leader = -1;
+        }
+        found(&facts, Code::NoController);
+        assert!(found(&with(&[NOW, 0, 0]), Code::NoController).contains("Only 1 of 3 voters"));
+        let late = ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, "describe the quorum");
+        found(&Facts { quorum: Some(Err(late)), ..healthy() }, Code::NoController);
+    }
+
+    #[test]
+    fn a_silent_voter_is_a_warning() {
+        let text = found(&with(&[NOW, NOW - 1000, NOW - 60_000]), Code::VoterSilent);
+        assert!(text.contains("3 for 1 min"), "{text}");
+    }
+
+    #[test]
+    fn a_clock_that_differs_is_a_warning() {
+        found(&with(&[NOW + 1000]), Code::Controller);
+        assert!(found(&with(&[NOW + 7_200_000]), Code::ClockDiffers).contains("2 h ahead of"));
+        assert!(found(&with(&[NOW - 7_200_000]), Code::ClockDiffers).contains("2 h behind"));
+    }
+
+    #[test]
+    fn a_cluster_without_the_api_is_not_checked() {
+        let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
+        let facts = Facts { quorum: Some(Err(error)), ..healthy() };
+        assert!(found(&facts, Code::NotChecked).contains("may not describe"));
+        assert!(facts.report().is_ok());
+    }
+}

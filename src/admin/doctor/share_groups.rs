@@ -1,0 +1,57 @@
+//! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
+
+use super::facts::{Facts, GroupFacts};
+use super::report::{Code, Report, counted, some};
+use crate::groups::GroupDescription;
+use crate::share_groups::Jobs;
+
+/// Adds the findings about a share group that exists.
+pub(super) fn judge(facts: &Facts, group: &GroupFacts, described: &GroupDescription, report: &mut Report) {
+    let id = &group.id;
+    if let Err(error) = &group.first.committed {
+        return report.not_checked(&format!("the jobs of share group {id}"), error);
+    }
+    let mut topics = Vec::new();
+    let (mut jobs, mut lag): (Vec<&Jobs>, i64) = (Vec::new(), 0);
+    for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+        let before = jobs.len();
+        for (name, found) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {
+            lag += found.lag.or_else(|| group.unread.get(name).copied()).unwrap_or(0);
+            jobs.push(found);
+        }
+        let mut assigned = described.members.iter().flat_map(|member| &member.assignment);
+        if jobs.len() > before {
+            topics.push(topic.name.as_str());
+        } else if facts.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
+            let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
+            report.problem(Code::NotSubscribed, text);
+        }
+    }
+    if topics.is_empty() {
+        return;
+    }
+    let (topics, left) = (some(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
+    if lag == 0 {
+        report.fine(Code::GroupLag, format!("Share group {id} has no job left in {topics}."));
+    } else if described.members.is_empty() {
+        let text = format!(
+            "Share group {id} has no members and {left} to do in {topics}: start a worker, or find out why it stopped."
+        );
+        report.problem(Code::GroupWithoutMembers, text);
+    } else {
+        let locked: Option<i64> = jobs.iter().map(|jobs| jobs.locked).sum();
+        let parts = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
+        let members = counted(described.members.len(), "member");
+        let text = format!("Share group {id} has {members} and {left} to do in {topics}{}.", parts.unwrap_or_default());
+        report.fine(Code::GroupLag, text);
+    }
+    let given_up: i64 = jobs.iter().filter_map(|jobs| jobs.given_up).sum();
+    if given_up > 0 {
+        let text = format!(
+            "Share group {id} has given up {} since the brokers started: if it has a dead-letter topic, `strandline groups \
+             redrive {id} --from TOPIC` sends them back.",
+            counted(usize::try_from(given_up).unwrap_or(0), "job")
+        );
+        report.warning(Code::JobsGivenUp, text);
+    }
+}

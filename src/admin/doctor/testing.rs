@@ -1,0 +1,61 @@
+//! Facts of healthy clusters, for unit tests of the judgement.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_network::metadata::{PartitionView, TopicView};
+
+use super::facts::{Facts, Failure, Observed, TopicFacts, Tried};
+use super::report::Code;
+use crate::quorum::{Quorum, QuorumReplica};
+
+/// Returns the text of the only finding with this code.
+#[track_caller]
+pub(super) fn found(facts: &Facts, code: Code) -> String {
+    let report = facts.report();
+    let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
+    let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));
+    assert_eq!(texts.next(), None);
+    text.clone()
+}
+
+pub(super) fn tried(host: &str, failure: Option<Failure>) -> Tried {
+    Tried { host: host.to_owned(), port: 9092, failure }
+}
+
+/// Returns the facts of a cluster with one broker.
+pub(super) fn healthy() -> Facts {
+    Facts { bootstrap: vec![tried("kafka", None)], brokers: vec![(1, tried("kafka", None))], ..Facts::default() }
+}
+
+pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[NodeId]) -> PartitionView {
+    PartitionView { leader, leader_epoch: 0, replicas: replicas.to_vec(), isr: isr.to_vec(), offline: Vec::new() }
+}
+
+/// Returns a topic in question, without offsets.
+pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicFacts {
+    let view = TopicView { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
+    TopicFacts {
+        name: name.to_owned(),
+        is_in_question: true,
+        found: Ok(Arc::new(view)),
+        similar: None,
+        rights: None,
+        min_isr: None,
+        offsets: Default::default(),
+    }
+}
+
+/// Returns a quorum led by node 1 whose voters fetched last at these times.
+pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> Observed {
+    let voter = |(id, last_fetch): (NodeId, &Timestamp)| QuorumReplica {
+        id,
+        directory_id: Uuid::ZERO,
+        log_end_offset: Some(1),
+        last_fetch: Some(*last_fetch),
+    };
+    let voters = (1..).zip(last_fetches).map(voter).collect();
+    let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 1, voters, observers: Vec::new() };
+    Observed { quorum, at, within: Duration::ZERO }
+}

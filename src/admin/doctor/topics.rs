@@ -1,0 +1,249 @@
+//! Judges topics: whether they exist, have leaders and in-sync replicas, may be read, and have records.
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::metadata::PartitionView;
+use strandline_protocol::ErrorCode;
+
+use super::facts::{Facts, TopicFacts};
+use super::report::{Code, Report, counted, some};
+
+/// Adds the findings about topics.
+pub(super) fn judge(facts: &Facts, report: &mut Report) {
+    for topic in &facts.topics {
+        match topic.found {
+            Err(code) => missing(topic, code, report),
+            Ok(_) if topic.is_in_question => {
+                rights(facts, topic, report);
+                records(topic, report);
+            }
+            Ok(_) => {}
+        }
+    }
+    replicas(facts, report);
+}
+
+fn missing(topic: &TopicFacts, code: ErrorCode, report: &mut Report) {
+    let name = &topic.name;
+    match (code, &topic.similar) {
+        (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
+            report.problem(Code::TopicMissing, format!("Topic {name} does not exist: did you mean {similar}?"));
+        }
+        (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None) => {
+            let command = format!("strandline topics create {name}");
+            report.problem(Code::TopicMissing, format!("Topic {name} does not exist: create it (`{command}`)."));
+        }
+        (ErrorCode::TOPIC_AUTHORIZATION_FAILED, _) => {
+            let text =
+                format!("This user has no access to topic {name}, or it does not exist: {}.", allow("read", name));
+            report.problem(Code::TopicDenied, text);
+        }
+        (ErrorCode::INVALID_TOPIC_EXCEPTION, _) => {
+            report.problem(Code::TopicMissing, format!("{name:?} is not a valid name of a topic: correct it."));
+        }
+        _ => report.problem(
+            Code::NoMetadata,
+            format!("The brokers do not describe topic {name} ({code}): look into their logs."),
+        ),
+    }
+}
+
+/// Returns the advice that allows an operation on a topic.
+fn allow(operation: &str, topic: &str) -> String {
+    format!("allow it (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
+}
+
+fn rights(facts: &Facts, topic: &TopicFacts, report: &mut Report) {
+    let name = &topic.name;
+    match topic.rights {
+        Some(rights) if !rights.read => {
+            let text = format!("This user may not read topic {name}: {}.", allow("read", name));
+            // It may be the user of a producer.
+            match rights.write && facts.reader.is_none() && facts.group.is_none() {
+                true => report.warning(Code::TopicDenied, text),
+                false => report.problem(Code::TopicDenied, text),
+            }
+        }
+        Some(rights) if !rights.write => {
+            let text = format!("This user may read topic {name} but not write to it: {}.", allow("write", name));
+            report.warning(Code::WriteDenied, text);
+        }
+        _ => {}
+    }
+}
+
+fn records(topic: &TopicFacts, report: &mut Report) {
+    let name = &topic.name;
+    let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
+    if topic.offsets.len() < with_leader {
+        let missing = counted(with_leader - topic.offsets.len(), "partition");
+        return report
+            .not_checked(&format!("the offsets of {missing} of topic {name}"), "their leaders did not answer in time");
+    }
+    if topic.offsets.is_empty() || topic.offsets.values().any(|offsets| offsets.end > offsets.start) {
+        return;
+    }
+    let text = match topic.offsets.values().any(|offsets| offsets.end > 0) {
+        true => {
+            "Every record of topic {} was deleted, by its retention or on request: there is nothing to read until a producer writes more."
+        }
+        false => "Topic {} is empty: there is nothing to read until a producer writes to it.",
+    };
+    report.fine(Code::TopicEmpty, text.replace("{}", name));
+}
+
+/// Adds one finding for each problem of replicas, with the number of its partitions.
+fn replicas(facts: &Facts, report: &mut Report) {
+    let partitions: Vec<_> = facts
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions().map(|(name, partition)| (name, partition, topic.min_isr)))
+        .collect();
+    let missing_replicas = |partition: &PartitionView| partition.replicas.len() > partition.isr.len();
+    let leaderless: Vec<_> = partitions.iter().filter(|(_, partition, _)| partition.leader.is_none()).collect();
+    // A partition never needs more in-sync replicas than it has replicas.
+    let is_under = |partition: &PartitionView, min: usize| partition.isr.len() < min.min(partition.replicas.len());
+    let under_min: Vec<_> = partitions
+        .iter()
+        .filter(|(_, partition, min)| partition.leader.is_some() && min.is_some_and(|min| is_under(partition, min)))
+        .collect();
+    let behind: Vec<_> = partitions
+        .iter()
+        .filter(|(_, partition, _)| partition.leader.is_some() && missing_replicas(partition))
+        .collect();
+    let names = |some_of: &[&(TopicPartition, &PartitionView, Option<usize>)]| {
+        format!("{} ({})", counted(some_of.len(), "partition"), some(some_of.iter().map(|(name, ..)| name)))
+    };
+    if !leaderless.is_empty() {
+        let brokers = brokers(leaderless.iter().flat_map(|(_, partition, _)| &partition.replicas));
+        let text = format!("{} without a leader can be neither read nor written: start {brokers}.", names(&leaderless));
+        report.problem(Code::NoLeader, text);
+    }
+    let out_of_sync = |some_of: &[&(TopicPartition, &PartitionView, Option<usize>)]| {
+        let out = some_of
+            .iter()
+            .flat_map(|(_, partition, _)| partition.replicas.iter().filter(|replica| !partition.isr.contains(replica)));
+        brokers(out)
+    };
+    if !under_min.is_empty() {
+        let text = format!(
+            "{} below min.insync.replicas refuse writes with acks=all: check {}.",
+            names(&under_min),
+            out_of_sync(&under_min)
+        );
+        report.problem(Code::UnderMinIsr, text);
+    }
+    if !behind.is_empty() {
+        let text = format!("{} have replicas that are not in sync: check {}.", names(&behind), out_of_sync(&behind));
+        report.warning(Code::UnderReplicated, text);
+    }
+    if leaderless.is_empty() && under_min.is_empty() && behind.is_empty() && !partitions.is_empty() {
+        let count = counted(partitions.len(), "partition");
+        let existing = facts.topics.iter().filter(|topic| topic.found.is_ok());
+        let names = existing.clone().map(|topic| &topic.name);
+        let what = match existing.count() {
+            1 => format!("Topic {}, {count}", some(names)),
+            many => format!("{many} topics, {count}"),
+        };
+        report.fine(Code::Topics, format!("{what}: each has a leader, and all replicas are in sync."));
+    }
+}
+
+fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
+    let mut ids: Vec<_> = ids.collect();
+    ids.sort();
+    ids.dedup();
+    format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, some(ids))
+}
+
+/// Returns the most similar name, if one is so similar that it may have been meant.
+pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+    let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
+    let (name, most) = (plain(name), (name.len() / 3).clamp(1, 4));
+    // The length is compared first, because a cluster may have many thousand topics.
+    let near = known.filter(|known| known.len().abs_diff(name.len()) <= most);
+    let near = near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= most);
+    near.min().map(|(_, known)| known.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::facts::{Offsets, Rights};
+    use crate::doctor::testing::{found, healthy, partition, topic};
+
+    fn with(topic: TopicFacts) -> Facts {
+        Facts { topics: vec![topic], ..healthy() }
+    }
+
+    fn absent(code: ErrorCode, similar: Option<&str>) -> Facts {
+        with(TopicFacts { found: Err(code), similar: similar.map(str::to_owned), ..topic("flihgts", &[]) })
+    }
+
+    #[test]
+    fn a_misspelt_topic_is_missing_and_the_nearest_is_named() {
+        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), Code::TopicMissing);
+        assert_eq!(text, "Topic flihgts does not exist: did you mean flights?");
+        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), Code::TopicMissing);
+        assert!(text.contains("strandline topics create flihgts"), "{text}");
+    }
+
+    #[test]
+    fn a_similar_name_differs_in_few_characters() {
+        let known = ["flights", "weather", "sea-levels"];
+        let near = |name| similar(name, known.into_iter());
+        assert_eq!(near("flihgts").as_deref(), Some("flights"));
+        assert_eq!(near("Sea_Levels").as_deref(), Some("sea-levels"));
+        assert_eq!(near("trains"), None);
+    }
+
+    #[test]
+    fn a_denied_topic_is_a_problem() {
+        found(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), Code::TopicDenied);
+        let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
+        topic.rights = Some(Rights { read: false, write: false });
+        found(&with(topic.clone()), Code::TopicDenied);
+        assert!(!with(topic.clone()).report().is_ok());
+        topic.rights = Some(Rights { read: false, write: true });
+        assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
+        topic.rights = Some(Rights { read: true, write: false });
+        let facts = with(topic);
+        found(&facts, Code::WriteDenied);
+        assert!(facts.report().is_ok());
+    }
+
+    #[test]
+    fn a_thousand_partitions_without_a_leader_are_one_finding() {
+        let partitions = vec![partition(None, &[2, 3], &[]); 1000];
+        let text = found(&with(topic("t", &partitions)), Code::NoLeader);
+        assert!(text.starts_with("1000 partitions (t-0, t-1, t-2 and 997 more)"), "{text}");
+        assert!(text.contains("start brokers 2, 3"), "{text}");
+    }
+
+    #[test]
+    fn replicas_out_of_sync_are_a_warning_until_writes_fail() {
+        let mut topic = topic("t", &[partition(Some(1), &[1, 2], &[1])]);
+        assert!(found(&with(topic.clone()), Code::UnderReplicated).contains("check broker 2"));
+        assert!(with(topic.clone()).report().is_ok());
+        topic.min_isr = Some(2);
+        assert!(found(&with(topic), Code::UnderMinIsr).contains("acks=all"));
+    }
+
+    #[test]
+    fn a_single_replica_is_sufficient_for_any_min_insync_replicas() {
+        let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
+        topic.min_isr = Some(2);
+        assert!(found(&with(topic), Code::Topics).contains("all replicas are in sync"));
+    }
+
+    #[test]
+    fn an_empty_topic_explains_itself_without_a_problem() {
+        let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
+        topic.offsets.insert(0, Offsets::default());
+        assert!(found(&with(topic.clone()), Code::TopicEmpty).contains("is empty"));
+        topic.offsets.insert(0, Offsets { start: 9, end: 9, stable: 9 });
+        let facts = with(topic);
+        assert!(found(&facts, Code::TopicEmpty).contains("was deleted"));
+        assert!(facts.report().is_ok());
+        found(&facts, Code::Topics);
+    }
+}

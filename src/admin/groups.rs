@@ -1,0 +1,256 @@
+//! Groups: list, describe and delete them; read, set and delete their offsets.
+
+use std::collections::{BTreeMap, HashMap};
+
+use strandline_common::ids::TopicPartition;
+use strandline_connection::{ClientError, Result};
+use strandline_network::offsets::{self, CommittedOffset, Committer, group_error};
+use strandline_network::{MetadataScope, Purpose};
+use strandline_protocol::embedded::read_assignment;
+use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
+use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
+use strandline_protocol::messages::list_groups::ListGroupsRequest;
+use strandline_protocol::messages::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
+use strandline_protocol::{ErrorCode, Request};
+
+use super::{Admin, Each, outcome, unanswered};
+
+/// A group in the list of groups.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupListing {
+    /// Its id.
+    pub id: String,
+    /// `consumer` for consumers; empty for a group that only commits offsets.
+    pub protocol_type: String,
+    /// `Stable`, `Empty`, ...; empty if the broker did not return it.
+    pub state: String,
+    /// `Classic`, `Consumer`, `Share`; empty if the broker did not return it.
+    pub group_type: String,
+}
+
+/// A group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupDescription {
+    /// Its id.
+    pub id: String,
+    /// `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty`, `Dead`.
+    pub state: String,
+    /// `consumer` for consumers, `share` for share groups, `streams` for streams groups.
+    pub protocol_type: String,
+    /// The assignor.
+    pub protocol: String,
+    /// Its members.
+    pub members: Vec<GroupMember>,
+}
+
+impl GroupDescription {
+    /// Returns whether it is a share group.
+    pub fn is_share_group(&self) -> bool {
+        self.protocol_type == super::share_groups::SHARE
+    }
+}
+
+/// A member of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupMember {
+    /// Its id.
+    pub id: String,
+    /// `group.instance.id`
+    pub instance_id: Option<String>,
+    /// `client.id`
+    pub client_id: String,
+    /// The host of its connection.
+    pub host: String,
+    /// Its assigned partitions; empty for groups of other clients than consumers.
+    pub assignment: Vec<TopicPartition>,
+}
+
+impl Admin {
+    /// Returns all groups, by id.
+    ///
+    /// # Errors
+    /// The errors of any broker, because an incomplete list would look complete.
+    pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
+        let view =
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
+        let mut groups = Vec::new();
+        for node in view.brokers.keys() {
+            let response = offsets::retrying(&self.network, self.timeout, || async {
+                let response = self.network.call(*node, &ListGroupsRequest::default()).await?;
+                outcome(response.error_code, None, || format!("groups of broker {node}"), response.groups)
+            });
+            groups.extend(response.await?.into_iter().map(|group| GroupListing {
+                id: group.group_id.to_string(),
+                protocol_type: group.protocol_type.to_string(),
+                state: group.group_state.to_string(),
+                group_type: group.group_type.to_string(),
+            }));
+        }
+        groups.sort();
+        groups.dedup();
+        Ok(groups)
+    }
+
+    /// Describes these groups, with their members. A group that does not exist is `Dead`, or GROUP_ID_NOT_FOUND on
+    /// newer brokers.
+    ///
+    /// # Errors
+    /// The errors of the request; the result has the error of each group.
+    pub async fn describe_groups(&self, ids: &[String]) -> Result<Each<String, GroupDescription>> {
+        let mut each = Vec::new();
+        for id in ids {
+            let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
+            let result = offsets::retrying(&self.network, self.timeout, || async {
+                let context = || format!("describe group {id}");
+                let response = self.ask_coordinator(id, &request).await?;
+                let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+                let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
+                if is_missing && let Some(group) = self.describe_other_group(id).await? {
+                    return Ok(group);
+                }
+                group_error(&self.network, id, group.error_code, || {
+                    let reason = group.error_message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+                    format!("describe group {id}{reason}")
+                })?;
+                let is_consumers = &*group.protocol_type == "consumer";
+                let members = group.members.into_iter().map(|member| GroupMember {
+                    id: member.member_id.to_string(),
+                    instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
+                    client_id: member.client_id.to_string(),
+                    host: member.client_host.to_string(),
+                    // An assignment in another client's format is not an error of the group.
+                    assignment: if is_consumers {
+                        read_assignment(member.member_assignment).unwrap_or_default()
+                    } else {
+                        Vec::new()
+                    },
+                });
+                Ok(GroupDescription {
+                    id: group.group_id.to_string(),
+                    state: group.group_state.to_string(),
+                    protocol_type: group.protocol_type.to_string(),
+                    protocol: group.protocol_data.to_string(),
+                    members: members.collect(),
+                })
+            });
+            each.push((id.clone(), result.await));
+        }
+        Ok(each)
+    }
+
+    /// Returns a group of a kind that DescribeGroups does not know.
+    async fn describe_other_group(&self, id: &str) -> Result<Option<GroupDescription>> {
+        if let Some(group) = self.describe_consumer_group(id).await? {
+            return Ok(Some(group));
+        }
+        match self.describe_share_group(id).await? {
+            Some(group) => Ok(Some(group)),
+            None => self.describe_streams_group(id).await,
+        }
+    }
+
+    /// Deletes groups with their offsets. The groups must have no members.
+    ///
+    /// # Errors
+    /// The errors of the request; the result has the error of each group.
+    pub async fn delete_groups(&self, ids: &[String]) -> Result<Each<String, ()>> {
+        let mut each = Vec::new();
+        for id in ids {
+            let request = DeleteGroupsRequest { groups_names: vec![id.into()] };
+            let result = offsets::retrying(&self.network, self.timeout, || async {
+                let context = || format!("delete group {id}");
+                let response = self.ask_coordinator(id, &request).await?;
+                let answer = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
+                group_error(&self.network, id, answer.error_code, context)
+            });
+            each.push((id.clone(), result.await));
+        }
+        Ok(each)
+    }
+
+    /// Returns the committed offsets of a group, for these partitions or for all.
+    ///
+    /// # Errors
+    /// The error of the group.
+    pub async fn group_offsets(
+        &self,
+        group: &str,
+        partitions: Option<&[TopicPartition]>,
+    ) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+        offsets::committed(&self.network, group, partitions, false, self.timeout).await
+    }
+
+    /// Sets a group's committed offsets, or the offsets at which a share group continues. The group must have no members.
+    ///
+    /// # Errors
+    /// The error of the group; [`ErrorCode::UNKNOWN_MEMBER_ID`] while it has members.
+    pub async fn alter_group_offsets(
+        &self,
+        group: &str,
+        offsets: &HashMap<TopicPartition, CommittedOffset>,
+    ) -> Result<()> {
+        let Err(error) = offsets::commit(&self.network, &Committer::anyone(group), offsets, self.timeout).await else {
+            return Ok(());
+        };
+        // A share group refuses commits.
+        if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
+            return self.alter_share_group_offsets(group, offsets).await;
+        }
+        Err(error)
+    }
+
+    /// Deletes a group's committed offsets for these partitions. No member may subscribe to their topics.
+    ///
+    /// # Errors
+    /// The error of the group; the result has the error of each partition.
+    pub async fn delete_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+    ) -> Result<Each<TopicPartition, ()>> {
+        let mut topics: BTreeMap<&str, Vec<OffsetDeleteRequestPartition>> = BTreeMap::new();
+        for partition in partitions {
+            let index = OffsetDeleteRequestPartition { partition_index: partition.partition };
+            topics.entry(&partition.topic).or_default().push(index);
+        }
+        let topics =
+            topics.into_iter().map(|(name, partitions)| OffsetDeleteRequestTopic { name: name.into(), partitions });
+        let request = OffsetDeleteRequest { group_id: group.into(), topics: topics.collect() };
+        let response = offsets::retrying(&self.network, self.timeout, || async {
+            let response = self.ask_coordinator(group, &request).await?;
+            group_error(&self.network, group, response.error_code, || format!("delete offsets of group {group}"))?;
+            Ok(response)
+        })
+        .await?;
+        let answers: HashMap<TopicPartition, ErrorCode> = response
+            .topics
+            .iter()
+            .flat_map(|topic| {
+                let name = topic.name.to_string();
+                let one = move |p: &strandline_protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
+                    (TopicPartition::new(name.clone(), p.partition_index), p.error_code)
+                };
+                topic.partitions.iter().map(one)
+            })
+            .collect();
+        let each = partitions.iter().map(|partition| {
+            let context = || format!("delete the offset of group {group} in {partition}");
+            let result = match answers.get(partition) {
+                Some(code) => outcome(*code, None, context, ()),
+                None => Err(unanswered(context())),
+            };
+            (partition.clone(), result)
+        });
+        Ok(each.collect())
+    }
+
+    pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
+        let node = self.network.coordinator(group).await?;
+        let forget = |_: &ClientError| self.network.forget_coordinator(group);
+        let connection = self.network.connection_for(node, Purpose::Group).await.inspect_err(forget)?;
+        connection.call(request).await.inspect_err(forget)
+    }
+}

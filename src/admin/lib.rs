@@ -1,0 +1,185 @@
+//! The admin client: topics, configs, groups and their offsets, the cluster.
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | [`topics`] | create, delete, describe and list topics; add partitions; delete records |
+//! | [`configs`] | describe and alter configs |
+//! | [`groups`] | list, describe and delete groups; their offsets |
+//! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
+//! | [`acls`] | create, describe and delete ACLs |
+//! | [`users`] | describe and delete users, set their passwords |
+//! | [`quotas`] | describe and alter quotas |
+//! | [`delegation_tokens`] | create, renew, expire and describe delegation tokens |
+//! | [`over_time`] | the number of records in a topic over time |
+//! | [`record_counts`] | the number of records between two offsets |
+//! | [`reassign`] | move replicas to other brokers |
+//! | [`balance`] | plan and execute the moves that balance a cluster or drain a broker |
+//! | [`nodes`] | cordon a broker, remove its vote, unregister it |
+//! | [`cluster`] | brokers and log dirs |
+//! | [`replicas`] | the log end offset of each replica |
+//! | `soon` | offsets of many partitions, as far as their leaders answer soon |
+//! | [`transactions`] | list, describe and abort transactions |
+//! | [`doctor`] | find out why a client reads or writes nothing |
+//! | [`quorum`] | the controllers: voters, observers and their log end offsets |
+//!
+//! A call on several items returns a result for each, in the order of the arguments: one failure does not hide the
+//! other results. Retriable errors are retried until `default.api.timeout.ms` is over.
+
+pub mod acls;
+pub mod balance;
+pub mod cluster;
+pub mod configs;
+mod consumer_groups;
+pub mod delegation_tokens;
+pub mod doctor;
+pub mod groups;
+pub mod nodes;
+pub mod over_time;
+pub mod quorum;
+pub mod quotas;
+pub mod reassign;
+pub mod record_counts;
+pub mod replicas;
+pub mod share_groups;
+mod soon;
+mod streams_groups;
+pub mod throttle;
+pub mod topics;
+pub mod transactions;
+pub mod users;
+mod within_quota;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
+use strandline_config::{Values, client};
+use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
+
+use strandline_connection::{ClientError, Connector, Result};
+use strandline_network::Network;
+use strandline_network::config::NetworkConfig;
+use strandline_network::offsets::{self, ListedOffset};
+
+/// The result for each item of a call.
+pub type Each<K, T> = Vec<(K, Result<T>)>;
+
+/// Manages a cluster.
+#[derive(Debug)]
+pub struct Admin {
+    network: Arc<Network>,
+    /// `default.api.timeout.ms`
+    timeout: Duration,
+    counts: record_counts::RecordCounts,
+}
+
+impl Admin {
+    /// Creates an admin client with the configuration `values` (of [`Scope::Admin`](strandline_config::Scope::Admin)). The
+    /// first request opens the first connection.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] for invalid values.
+    pub fn new(connector: Connector, values: &Values) -> Result<Admin> {
+        let connections = NetworkConfig::new(&connector, values)?;
+        let network = Network::new(connector, connections);
+        let timeout = values.get(client::admin::DEFAULT_API_TIMEOUT_MS).max(0) as u64;
+        Ok(Admin::with_network(network, Duration::from_millis(timeout)))
+    }
+
+    /// Creates an admin client that uses these connections. Each call takes at most `timeout`.
+    pub fn with_network(network: Arc<Network>, timeout: Duration) -> Admin {
+        Admin { network, timeout, counts: record_counts::RecordCounts::default() }
+    }
+
+    /// Returns the connections to its cluster.
+    pub fn network(&self) -> &Arc<Network> {
+        &self.network
+    }
+
+    /// Returns how long a call may take (`default.api.timeout.ms`).
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Looks up offsets by time: see [`offsets::list_offsets`].
+    ///
+    /// # Errors
+    /// The errors of [`offsets::list_offsets`].
+    pub async fn list_offsets(
+        &self,
+        wanted: &HashMap<TopicPartition, Timestamp>,
+    ) -> Result<HashMap<TopicPartition, ListedOffset>> {
+        offsets::list_offsets(&self.network, wanted, false, self.timeout).await
+    }
+
+    /// Closes all connections.
+    pub fn close(&self) {
+        self.network.close();
+    }
+
+    fn timeout_ms(&self) -> i32 {
+        self.network.config().request_timeout.as_millis().min(i32::MAX as u128) as i32
+    }
+
+    /// Returns the version of an API that requests to the cluster have.
+    async fn version_of(&self, api: ApiKey) -> Result<i16> {
+        offsets::retrying(&self.network, self.timeout, || self.network.any()).await?.version(api)
+    }
+
+    /// Sends a request to any broker; brokers forward requests for the controller.
+    async fn ask<R: Request>(&self, request: &R) -> Result<R::Response> {
+        offsets::retrying(&self.network, self.timeout, || self.network.call_any(request)).await
+    }
+
+    /// Like [`Admin::ask`], and retries while `judge` finds a retriable error in the response.
+    async fn ask_until<R: Request>(
+        &self,
+        request: &R,
+        judge: impl Fn(&R::Response) -> Option<ErrorCode>,
+    ) -> Result<R::Response> {
+        let judge = &judge;
+        let last = parking_lot::Mutex::new(None);
+        let (network, kept) = (&self.network, &last);
+        let result = offsets::retrying(network, self.timeout, || async move {
+            let response = network.call_any(request).await?;
+            match judge(&response).filter(|code| code.retriable()) {
+                Some(code) => {
+                    *kept.lock() = Some(response);
+                    Err(ClientError::kafka(code, R::KEY.name()))
+                }
+                None => Ok(response),
+            }
+        })
+        .await;
+        // A response with the result of each item is more useful than one error.
+        match result {
+            Err(error) if error.code().is_some() => last.into_inner().ok_or(error),
+            other => other,
+        }
+    }
+
+    /// Sends a request to one broker.
+    async fn ask_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
+        offsets::retrying(&self.network, self.timeout, || async {
+            if !self.network.view().brokers.contains_key(&node) {
+                self.network.refresh(strandline_network::MetadataScope::Topics(&[]), false).await?;
+            }
+            self.network.call(node, request).await
+        })
+        .await
+    }
+}
+
+/// Returns `value`, or the error for a code and a message.
+fn outcome<T>(code: ErrorCode, message: Option<&Str>, context: impl FnOnce() -> String, value: T) -> Result<T> {
+    if code == ErrorCode::NONE {
+        return Ok(value);
+    }
+    Err(ClientError::with_message(code, context(), message.map(|message| &**message)))
+}
+
+/// Returns the error for an item that the response lacks.
+fn unanswered(context: String) -> ClientError {
+    ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not answer"))
+}

@@ -1,0 +1,88 @@
+//! The number of records in a topic over time, from the brokers' time indexes, without reading a record.
+
+use std::collections::HashMap;
+
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_connection::Result;
+use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
+
+use super::Admin;
+
+/// The number of records in an interval of time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeSpan {
+    /// Its start, in milliseconds since 1970.
+    pub start: Timestamp,
+    /// Its end, which is the start of the next interval.
+    pub end: Timestamp,
+    /// The number of offsets, which includes records that compaction removed.
+    pub records: i64,
+}
+
+type Offsets = HashMap<TopicPartition, ListedOffset>;
+
+impl Admin {
+    /// Splits the time from the first record of these partitions to the newest into `count` equal intervals and returns
+    /// the number of records in each. Each interval needs a lookup in the time index of every partition; all lookups
+    /// are sent at once. A record counts for the interval that the log first reaches with it, like Kafka's lookups by
+    /// time. Returns an empty list if there are no records.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::list_offsets`].
+    pub async fn records_over_time(&self, partitions: &[TopicPartition], count: usize) -> Result<Vec<TimeSpan>> {
+        let ask = async |timestamp: Timestamp| -> Result<Offsets> {
+            self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
+        };
+        let (starts, ends) = futures_util::future::try_join(ask(EARLIEST), ask(LATEST)).await?;
+        let (first, newest) = futures_util::future::try_join(ask(0), ask(MAX_TIMESTAMP)).await?;
+        let times = |found: &Offsets| -> Vec<Timestamp> {
+            found.values().filter(|listed| listed.offset >= 0).map(|listed| listed.timestamp).collect()
+        };
+        let (Some(from), Some(to)) = (times(&first).into_iter().min(), times(&newest).into_iter().max()) else {
+            return Ok(Vec::new());
+        };
+        let edges = edges(from, to, count);
+        let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
+        let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| ask(*edge))).await?;
+        let counts = (0..edges.len() - 1).map(|span| -> i64 {
+            let at = |name: &TopicPartition, edge: usize| -> Offset {
+                let of = |found: &Offsets| found.get(name).map_or(-1, |listed| listed.offset);
+                let (start, end) = (of(&starts).max(0), of(&ends).max(0));
+                match edge {
+                    0 => start,
+                    edge if edge + 1 == edges.len() => end,
+                    // No record is that new: all are older.
+                    edge => match of(&looked_up[edge - 1]) {
+                        -1 => end,
+                        offset => offset.clamp(start, end.max(start)),
+                    },
+                }
+            };
+            partitions.iter().map(|name| (at(name, span + 1) - at(name, span)).max(0)).sum()
+        });
+        let spans = edges.windows(2).zip(counts);
+        Ok(spans.map(|(edges, records)| TimeSpan { start: edges[0], end: edges[1], records }).collect())
+    }
+}
+
+/// Returns the boundaries of `count` intervals between `from` and `to`, or of fewer with one millisecond each.
+fn edges(from: Timestamp, to: Timestamp, count: usize) -> Vec<Timestamp> {
+    // The newest record is within the last interval.
+    let length = i128::from(to.max(from)) - i128::from(from) + 1;
+    let count = (count.max(1) as i128).min(length);
+    let edge = |index: i128| i128::from(from) + length * index / count;
+    (0..=count).map(|index| Timestamp::try_from(edge(index)).unwrap_or(Timestamp::MAX)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_are_equal_and_include_the_first_and_newest_record() {
+        assert_eq!(edges(100, 199, 4), [100, 125, 150, 175, 200]);
+        assert_eq!(edges(5, 5, 24), [5, 6]);
+        assert_eq!(edges(5, 6, 24), [5, 6, 7]);
+        assert_eq!(edges(0, Timestamp::MAX, 2), [0, 1 << 62, Timestamp::MAX]);
+    }
+}

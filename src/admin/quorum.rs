@@ -1,0 +1,142 @@
+//! The metadata quorum: its voters and observers, their log end offsets, and changes of the voters.
+
+use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
+use strandline_connection::Result;
+use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
+use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
+use strandline_protocol::messages::describe_quorum::{
+    DescribeQuorumRequest, PartitionData, PartitionQuorum, ReplicaState, TopicData,
+};
+use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::{Admin, outcome, unanswered};
+
+/// The topic whose only partition has the metadata log.
+const TOPIC: &str = "__cluster_metadata";
+/// The endpoint type of controllers in DescribeCluster.
+const CONTROLLERS: i8 = 2;
+
+/// The state of the quorum, as its leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quorum {
+    /// The leader.
+    pub leader: NodeId,
+    /// The leader epoch.
+    pub epoch: i32,
+    /// The offset up to which a majority has the log.
+    pub high_watermark: Offset,
+    /// The voters.
+    pub voters: Vec<QuorumReplica>,
+    /// The observers, which replicate the log without a vote.
+    pub observers: Vec<QuorumReplica>,
+}
+
+/// One replica of the metadata log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuorumReplica {
+    /// Its node id.
+    pub id: NodeId,
+    /// The id of its log directory; zero if the response lacks it.
+    pub directory_id: Uuid,
+    /// Its log end offset; `None` if the leader does not know it.
+    pub log_end_offset: Option<Offset>,
+    /// The time of its last fetch; `None` if the leader does not know it.
+    pub last_fetch: Option<Timestamp>,
+}
+
+/// A node that will become a voter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewVoter {
+    /// Its node id.
+    pub id: NodeId,
+    /// The id of its log directory.
+    pub directory_id: Uuid,
+    /// The name, host and port of its controller listener.
+    pub listener: (String, String, u16),
+}
+
+impl Admin {
+    /// Returns the state of the metadata quorum.
+    ///
+    /// # Errors
+    /// The errors of the request.
+    pub async fn describe_quorum(&self) -> Result<Quorum> {
+        let partitions = vec![PartitionData { partition_index: 0 }];
+        let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
+        let found = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
+            let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+            partition.map(|partition| partition.error_code)
+        };
+        let response = self
+            .ask_until(&request, |response| {
+                let of_all = Some(response.error_code).filter(|code| *code != ErrorCode::NONE);
+                of_all.or_else(|| found(response))
+            })
+            .await?;
+        let context = || "describe the metadata quorum".to_owned();
+        outcome(response.error_code, response.error_message.as_ref(), context, ())?;
+        let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
+        let partition = partition.ok_or_else(|| unanswered(context()))?;
+        let (code, message) = (partition.error_code, partition.error_message.clone());
+        outcome(code, message.as_ref(), context, quorum(partition))
+    }
+
+    /// Adds a voter, after the node has caught up.
+    ///
+    /// # Errors
+    /// The errors of the request; DUPLICATE_VOTER if it is a voter already, REQUEST_TIMED_OUT if it did not catch up in
+    /// time.
+    pub async fn add_voter(&self, voter: &NewVoter) -> Result<()> {
+        let (name, host, port) = &voter.listener;
+        let request = AddRaftVoterRequest {
+            timeout_ms: self.timeout_ms(),
+            voter_id: voter.id,
+            voter_directory_id: voter.directory_id,
+            listeners: vec![Listener { name: Str::from(name.as_str()), host: Str::from(host.as_str()), port: *port }],
+            ..Default::default()
+        };
+        let response = self.ask(&request).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || format!("make {} a voter", voter.id), ())
+    }
+
+    /// Removes a voter.
+    ///
+    /// # Errors
+    /// The errors of the request; VOTER_NOT_FOUND if there is no voter with this id and log directory.
+    pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
+        let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
+        let response = self.ask(&request).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || format!("take the vote of {id}"), ())
+    }
+
+    /// Returns the address of the active controller, as known to a controller.
+    ///
+    /// # Errors
+    /// The errors of the request: MISMATCHED_ENDPOINT_TYPE if the listener is not a controller's.
+    pub async fn active_controller(&self) -> Result<Option<(String, u16)>> {
+        self.network.any().await?.version(ApiKey::DescribeCluster)?;
+        let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;
+        let message = response.error_message.as_ref();
+        outcome(response.error_code, message, || "look for the active controller".to_owned(), ())?;
+        let leads = response.brokers.iter().find(|one| one.broker_id == response.controller_id);
+        Ok(leads.and_then(|one| Some((one.host.to_string(), u16::try_from(one.port).ok()?))))
+    }
+}
+
+fn quorum(partition: PartitionQuorum) -> Quorum {
+    let known = |number: i64| Some(number).filter(|number| *number >= 0);
+    let replica = |replica: ReplicaState| QuorumReplica {
+        id: replica.replica_id,
+        directory_id: replica.replica_directory_id,
+        log_end_offset: known(replica.log_end_offset),
+        last_fetch: known(replica.last_fetch_timestamp),
+    };
+    Quorum {
+        leader: partition.leader_id,
+        epoch: partition.leader_epoch,
+        high_watermark: partition.high_watermark,
+        voters: partition.current_voters.into_iter().map(replica).collect(),
+        observers: partition.observers.into_iter().map(replica).collect(),
+    }
+}

@@ -1,0 +1,112 @@
+//! Quotas of users, client ids and addresses: describe and alter.
+
+use strandline_connection::Result;
+use strandline_protocol::Str;
+use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use strandline_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+
+use super::{Admin, outcome, unanswered};
+
+/// Kafka's name for the entity whose quotas apply to everyone without an own entity.
+pub const DEFAULT: &str = "<default>";
+
+/// What a quota is for: a user, a client id, one of each together, or an address. [`DEFAULT`] means all that have no
+/// quota of their own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QuotaEntity {
+    /// The name of a user.
+    pub user: Option<String>,
+    /// A client id.
+    pub client_id: Option<String>,
+    /// An address.
+    pub ip: Option<String>,
+}
+
+impl QuotaEntity {
+    /// Returns its parts: Kafka's name for the type, and the name, which is `None` for the default.
+    pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
+        let parts = [("user", &self.user), ("client-id", &self.client_id), ("ip", &self.ip)];
+        parts.into_iter().filter_map(|(kind, name)| {
+            let name = name.as_deref()?;
+            Some((kind, (name != DEFAULT).then_some(name)))
+        })
+    }
+}
+
+impl std::fmt::Display for QuotaEntity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let parts = self.parts().map(|(kind, name)| format!("{kind} {}", name.unwrap_or(DEFAULT)));
+        f.write_str(&parts.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// The limits of an entity, by Kafka's names, such as `producer_byte_rate`.
+pub type Limits = Vec<(String, f64)>;
+
+impl Admin {
+    /// Returns the entities that have quotas. The parts of `wanted` select some of them.
+    ///
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE_CONFIGS on the cluster.
+    pub async fn describe_quotas(&self, wanted: &QuotaEntity) -> Result<Vec<(QuotaEntity, Limits)>> {
+        let component = |(kind, name): (&'static str, Option<&str>)| ComponentData {
+            entity_type: Str::from_static(kind),
+            match_type: if name.is_some() { 0 } else { 1 },
+            match_name: name.map(Str::from),
+        };
+        let request =
+            DescribeClientQuotasRequest { components: wanted.parts().map(component).collect(), strict: false };
+        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "describe quotas".to_owned(), ())?;
+        let each = response.entries.unwrap_or_default().into_iter().map(|entry| {
+            let name = |kind: &str| {
+                let part = entry.entity.iter().find(|part| *part.entity_type == *kind)?;
+                Some(part.entity_name.as_ref().map_or_else(|| DEFAULT.to_owned(), ToString::to_string))
+            };
+            let entity = QuotaEntity { user: name("user"), client_id: name("client-id"), ip: name("ip") };
+            (entity, entry.values.iter().map(|value| (value.key.to_string(), value.value)).collect())
+        });
+        Ok(each.collect())
+    }
+
+    /// Changes the quotas of an entity: each limit gets a value, or is removed with `None`. Other limits stay.
+    ///
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED without ALTER_CONFIGS on the cluster; INVALID_REQUEST for an unknown limit or a value
+    /// that is not positive.
+    pub async fn alter_quotas(
+        &self,
+        entity: &QuotaEntity,
+        limits: &[(String, Option<f64>)],
+        validate_only: bool,
+    ) -> Result<()> {
+        let part = |(kind, name): (&'static str, Option<&str>)| EntityData {
+            entity_type: Str::from_static(kind),
+            entity_name: name.map(Str::from),
+        };
+        let change = |(key, value): &(String, Option<f64>)| OpData {
+            key: Str::from(key.as_str()),
+            value: value.unwrap_or_default(),
+            remove: value.is_none(),
+        };
+        let entry = EntryData { entity: entity.parts().map(part).collect(), ops: limits.iter().map(change).collect() };
+        let request = AlterClientQuotasRequest { entries: vec![entry], validate_only };
+        let response =
+            self.ask_until(&request, |response| response.entries.first().map(|entry| entry.error_code)).await?;
+        let context = || format!("alter the quotas of {entity}");
+        let result = response.entries.into_iter().next().ok_or_else(|| unanswered(context()))?;
+        outcome(result.error_code, result.error_message.as_ref(), context, ())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_entity_has_no_name() {
+        let entity = QuotaEntity { user: Some("alice".to_owned()), client_id: Some(DEFAULT.to_owned()), ip: None };
+        assert_eq!(entity.parts().collect::<Vec<_>>(), [("user", Some("alice")), ("client-id", None)]);
+        assert_eq!(entity.to_string(), "user alice, client-id <default>");
+    }
+}

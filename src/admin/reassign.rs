@@ -1,0 +1,121 @@
+//! Reassignments: moving the replicas of partitions to other brokers, and the progress of these moves (KIP-455).
+
+use std::collections::BTreeMap;
+
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_connection::Result;
+use strandline_protocol::messages::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use strandline_protocol::messages::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsTopics,
+};
+use strandline_protocol::{ApiKey, ErrorCode};
+
+use super::{Admin, Each, outcome, unanswered};
+
+/// A partition that is being moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reassignment {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// All its replicas, including those that are being added or removed.
+    pub replicas: Vec<NodeId>,
+    /// The replicas that are being added.
+    pub adding: Vec<NodeId>,
+    /// The replicas that are being removed.
+    pub removing: Vec<NodeId>,
+}
+
+impl Reassignment {
+    /// Returns the replicas after the move.
+    pub fn target(&self) -> Vec<NodeId> {
+        self.replicas.iter().copied().filter(|node| !self.removing.contains(node)).collect()
+    }
+}
+
+impl Admin {
+    /// Moves partitions to these brokers, with the preferred leader first; without brokers, cancels a move in progress.
+    /// Returns when the moves have begun.
+    ///
+    /// # Errors
+    /// The errors of the request; the result has the error of each partition.
+    pub async fn alter_reassignments(
+        &self,
+        targets: &[(TopicPartition, Option<Vec<NodeId>>)],
+    ) -> Result<Each<TopicPartition, ()>> {
+        self.alter_reassignments_with(targets, true).await
+    }
+
+    /// Does the same. Without `may_change_factor`, a cluster from Kafka 4.1 on refuses another number of replicas.
+    pub(super) async fn alter_reassignments_with(
+        &self,
+        targets: &[(TopicPartition, Option<Vec<NodeId>>)],
+        may_change_factor: bool,
+    ) -> Result<Each<TopicPartition, ()>> {
+        let allow_replication_factor_change =
+            may_change_factor || self.version_of(ApiKey::AlterPartitionReassignments).await? == 0;
+        let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
+        for (partition, replicas) in targets {
+            let requested = ReassignablePartition { partition_index: partition.partition, replicas: replicas.clone() };
+            topics.entry(&partition.topic).or_default().push(requested);
+        }
+        let topics = topics.into_iter().map(|(name, partitions)| ReassignableTopic { name: name.into(), partitions });
+        let request = AlterPartitionReassignmentsRequest {
+            timeout_ms: self.timeout_ms(),
+            allow_replication_factor_change,
+            topics: topics.collect(),
+        };
+        let code = |code: ErrorCode| (!code.is_none()).then_some(code);
+        let response = self.ask_until(&request, |response| code(response.error_code)).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "reassign partitions".to_owned(), ())?;
+        let each = targets.iter().map(|(partition, _)| {
+            let context = || format!("reassign {partition}");
+            let topic = response.responses.iter().find(|answer| *answer.name == *partition.topic);
+            let answer =
+                topic.and_then(|topic| topic.partitions.iter().find(|one| one.partition_index == partition.partition));
+            let result = answer
+                .ok_or_else(|| unanswered(context()))
+                .and_then(|answer| outcome(answer.error_code, answer.error_message.as_ref(), context, ()));
+            (partition.clone(), result)
+        });
+        Ok(each.collect())
+    }
+
+    /// Returns the partitions that are being moved, by name: among these, or all.
+    ///
+    /// # Errors
+    /// The errors of the request.
+    pub async fn list_reassignments(&self, among: Option<&[TopicPartition]>) -> Result<Vec<Reassignment>> {
+        let topics = among.map(|among| {
+            let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+            for partition in among {
+                topics.entry(&partition.topic).or_default().push(partition.partition);
+            }
+            let named = topics.into_iter().map(|(name, indexes)| ListPartitionReassignmentsTopics {
+                name: name.into(),
+                partition_indexes: indexes,
+            });
+            named.collect()
+        });
+        let request = ListPartitionReassignmentsRequest { timeout_ms: self.timeout_ms(), topics };
+        let code = |code: ErrorCode| (!code.is_none()).then_some(code);
+        let response = self.ask_until(&request, |response| code(response.error_code)).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "list reassignments".to_owned(), ())?;
+        let mut moving: Vec<Reassignment> = response
+            .topics
+            .into_iter()
+            .flat_map(|topic| {
+                let name = topic.name.to_string();
+                topic.partitions.into_iter().map(move |partition| Reassignment {
+                    partition: TopicPartition::new(name.as_str(), partition.partition_index),
+                    replicas: partition.replicas,
+                    adding: partition.adding_replicas,
+                    removing: partition.removing_replicas,
+                })
+            })
+            .collect();
+        moving.sort_by(|a, b| a.partition.cmp(&b.partition));
+        Ok(moving)
+    }
+}

@@ -1,0 +1,230 @@
+//! Share groups (KIP-932): their members, how many jobs wait, and where they continue.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_network::MetadataScope;
+use strandline_network::offsets::{self, CommittedOffset, group_error};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use strandline_protocol::messages::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
+};
+use strandline_protocol::messages::share_group_describe::{Member, ShareGroupDescribeRequest};
+
+use super::groups::{GroupDescription, GroupMember};
+use super::{Admin, outcome, unanswered};
+
+/// The protocol type of share groups.
+pub const SHARE: &str = "share";
+/// How long the leader of a partition may take to count its jobs.
+const COUNTING: Duration = Duration::from_secs(2);
+
+/// The jobs of a share group in one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Jobs {
+    /// The first offset that is not done.
+    pub start: Offset,
+    /// The number of jobs that are not done; `None` if the broker does not report it.
+    pub lag: Option<i64>,
+    /// How many of them members have locked. Only Strandline's brokers report it.
+    pub locked: Option<i64>,
+    /// How many jobs were given up on the partition's leader since it started. Only Strandline's brokers report it.
+    pub given_up: Option<i64>,
+}
+
+impl Jobs {
+    /// Returns how many jobs wait for a member.
+    pub fn waiting(&self) -> Option<i64> {
+        Some((self.lag? - self.locked?).max(0))
+    }
+}
+
+/// How far a group of any kind has read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupOffsets {
+    /// Its committed offsets; for a share group the first offsets that are not done.
+    pub committed: HashMap<TopicPartition, CommittedOffset>,
+    /// The jobs of a share group; empty for other groups.
+    pub jobs: HashMap<TopicPartition, Jobs>,
+}
+
+impl GroupOffsets {
+    /// Returns the lag of a share group in a partition, if its broker reports it.
+    pub fn share_lag(&self, partition: &TopicPartition) -> Option<i64> {
+        self.jobs.get(partition)?.lag
+    }
+}
+
+impl Admin {
+    /// Returns how far a group of any kind has read.
+    ///
+    /// # Errors
+    /// The error of the group.
+    pub async fn offsets_of(&self, group: &GroupDescription) -> Result<GroupOffsets> {
+        if !group.is_share_group() {
+            return Ok(GroupOffsets { committed: self.group_offsets(&group.id, None).await?, jobs: HashMap::new() });
+        }
+        let jobs = self.share_group_jobs(&group.id).await?;
+        let committed = jobs.iter().map(|(name, jobs)| (name.clone(), CommittedOffset::new(jobs.start))).collect();
+        Ok(GroupOffsets { committed, jobs })
+    }
+
+    /// Returns the jobs of a share group in each partition that it has begun to read.
+    ///
+    /// # Errors
+    /// The error of the group; GROUP_ID_NOT_FOUND if there is no such share group.
+    pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
+        let mut jobs = self.stored_jobs(id).await?;
+        tokio::select! {
+            () = self.count_jobs(id, &mut jobs) => {}
+            () = self.network.connector().clock.sleep(COUNTING) => {}
+        }
+        Ok(jobs)
+    }
+
+    /// Returns the start offset of a share group in each partition that it reads: all records before it are finished.
+    ///
+    /// # Errors
+    /// The error of the group, or of any partition.
+    pub async fn share_start_offsets(&self, id: &str) -> Result<BTreeMap<TopicPartition, Offset>> {
+        Ok(self.stored_jobs(id).await?.into_iter().map(|(partition, jobs)| (partition, jobs.start)).collect())
+    }
+
+    /// Returns what the coordinator knows of the jobs.
+    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, Jobs>> {
+        let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
+        let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
+        offsets::retrying(&self.network, self.timeout, || async {
+            let context = || format!("offsets of share group {id}");
+            let response = self.ask_coordinator(id, &request).await?;
+            let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            group_error(&self.network, id, group.error_code, context)?;
+            let mut jobs = HashMap::new();
+            for topic in &group.topics {
+                // A group keeps its state of a deleted topic for a moment.
+                let exists =
+                    |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+                for found in topic.partitions.iter().filter(|found| exists(found.error_code)) {
+                    outcome(found.error_code, found.error_message.as_ref(), context, ())?;
+                    if found.start_offset >= 0 {
+                        let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
+                        let lag = known(found.lag);
+                        jobs.insert(name, Jobs { start: found.start_offset, lag, locked: None, given_up: None });
+                    }
+                }
+            }
+            Ok(jobs)
+        })
+        .await
+    }
+
+    /// Adds the numbers that the leaders of the partitions have. They stay unknown if a leader does not report them.
+    async fn count_jobs(&self, id: &str, jobs: &mut HashMap<TopicPartition, Jobs>) {
+        let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
+        names.sort_unstable();
+        names.dedup();
+        let Ok(view) = self.network.refresh(MetadataScope::Topics(&names), false).await else { return };
+        let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
+        for name in jobs.keys() {
+            let (topic, index) = (view.topics.get(name.topic.as_str()), usize::try_from(name.partition).ok());
+            if let Some(leader) = topic.zip(index).and_then(|(topic, index)| topic.partitions.get(index)?.leader) {
+                leaders.entry(leader).or_default().entry(name.topic.clone()).or_default().push(name.partition);
+            }
+        }
+        let mut requests = Vec::new();
+        for (leader, topics) in leaders {
+            let topics = topics.into_iter().map(|(name, partitions)| DescribeShareGroupOffsetsRequestTopic {
+                topic_name: name.as_str().into(),
+                partitions,
+            });
+            let topics = Some(topics.collect());
+            let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), topics, is_for_leader: true };
+            let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
+            requests.push(async move { self.network.call(leader, &request).await });
+        }
+        let groups = join_all(requests).await.into_iter().flatten().flat_map(|response| response.groups);
+        for topic in groups.flat_map(|group| group.topics) {
+            for found in &topic.partitions {
+                if let Some(jobs) = jobs.get_mut(&TopicPartition::new(&*topic.topic_name, found.partition_index)) {
+                    (jobs.locked, jobs.given_up) = (known(found.locked), known(found.given_up));
+                }
+            }
+        }
+    }
+
+    /// Sets the offsets at which a share group without members continues.
+    pub(super) async fn alter_share_group_offsets(
+        &self,
+        id: &str,
+        starts: &HashMap<TopicPartition, CommittedOffset>,
+    ) -> Result<()> {
+        let mut topics: BTreeMap<&str, Vec<AlterShareGroupOffsetsRequestPartition>> = BTreeMap::new();
+        for (name, start) in starts {
+            let partition =
+                AlterShareGroupOffsetsRequestPartition { partition_index: name.partition, start_offset: start.offset };
+            topics.entry(&name.topic).or_default().push(partition);
+        }
+        let topics = topics
+            .into_iter()
+            .map(|(name, partitions)| AlterShareGroupOffsetsRequestTopic { topic_name: name.into(), partitions });
+        let request = AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect() };
+        let response = offsets::retrying(&self.network, self.timeout, || async {
+            let response = self.ask_coordinator(id, &request).await?;
+            group_error(&self.network, id, response.error_code, || format!("set the offsets of share group {id}"))?;
+            Ok(response)
+        })
+        .await?;
+        for topic in &response.responses {
+            for found in &topic.partitions {
+                let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
+                let context = || format!("set the offset of share group {id} in {name}");
+                outcome(found.error_code, found.error_message.as_ref(), context, ())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a share group; `None` if there is none with this id, or if the broker has no such groups.
+    pub(super) async fn describe_share_group(&self, id: &str) -> Result<Option<GroupDescription>> {
+        let request = ShareGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
+        let response = match self.ask_coordinator(id, &request).await {
+            Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
+            response => response?,
+        };
+        let Some(group) = response.groups.into_iter().next() else { return Ok(None) };
+        if matches!(group.error_code, ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION) {
+            return Ok(None);
+        }
+        group_error(&self.network, id, group.error_code, || format!("describe group {id}"))?;
+        let member = |member: Member| {
+            let topics = member.assignment.topic_partitions.iter();
+            let assignment = topics
+                .flat_map(|topic| topic.partitions.iter().map(|index| TopicPartition::new(&*topic.topic_name, *index)));
+            GroupMember {
+                id: member.member_id.to_string(),
+                instance_id: None,
+                client_id: member.client_id.to_string(),
+                host: member.client_host.to_string(),
+                assignment: assignment.collect(),
+            }
+        };
+        Ok(Some(GroupDescription {
+            id: id.to_owned(),
+            state: group.group_state.to_string(),
+            protocol_type: SHARE.to_owned(),
+            protocol: group.assignor_name.to_string(),
+            members: group.members.into_iter().map(member).collect(),
+        }))
+    }
+}
+
+/// Returns a number of a response, unless it is -1.
+fn known(number: i64) -> Option<i64> {
+    (number >= 0).then_some(number)
+}

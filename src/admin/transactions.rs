@@ -1,0 +1,284 @@
+//! Transactions: list, describe and abort them; find those that no coordinator will end.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_network::MetadataScope;
+use strandline_network::offsets;
+use strandline_protocol::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
+use strandline_protocol::messages::init_producer_id::InitProducerIdRequest;
+use strandline_protocol::messages::list_transactions::ListTransactionsRequest;
+use strandline_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use strandline_protocol::{ErrorCode, Request};
+
+use super::{Admin, Each, outcome, unanswered};
+
+/// The state of a transaction that may still be committed.
+const OPEN: &str = "Ongoing";
+/// The states of a transaction whose markers are being written.
+const ENDING: [&str; 2] = ["PrepareCommit", "PrepareAbort"];
+/// The timeout of the producer that fences others. It never begins a transaction.
+const TIMEOUT_MS: i32 = 60_000;
+
+/// A transactional id in the list of transactions.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionListing {
+    /// The transactional id.
+    pub id: String,
+    /// `Ongoing`, `Empty`, `CompleteCommit`, ...
+    pub state: String,
+    /// Its producer.
+    pub producer_id: ProducerId,
+}
+
+/// The last transaction of a transactional id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionDescription {
+    /// The transactional id.
+    pub id: String,
+    /// `Ongoing`, `Empty`, `CompleteCommit`, ...
+    pub state: String,
+    /// Its producer.
+    pub producer_id: ProducerId,
+    /// The producer's epoch.
+    pub producer_epoch: ProducerEpoch,
+    /// How long a transaction may be open (`transaction.timeout.ms`).
+    pub timeout: Duration,
+    /// When the transaction began; `None` if the id never had one.
+    pub started: Option<Timestamp>,
+    /// The partitions in the transaction.
+    pub partitions: Vec<TopicPartition>,
+}
+
+/// A transaction in a partition that its coordinator does not know. Until it is aborted, consumers of committed records
+/// read nothing after it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HangingTransaction {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The producer.
+    pub producer_id: ProducerId,
+    /// The producer's epoch.
+    pub producer_epoch: ProducerEpoch,
+    /// The epoch of the coordinator that ended the producer's last transaction; -1 if there is none.
+    pub coordinator_epoch: i32,
+    /// The offset of its first record.
+    pub first_offset: Offset,
+    /// The timestamp of the producer's last record.
+    pub last_timestamp: Timestamp,
+}
+
+impl Admin {
+    /// Returns the transactional ids, by name; only those in `states` or of `producers` unless these are empty.
+    ///
+    /// # Errors
+    /// The errors of any broker, because an incomplete list would look complete.
+    pub async fn list_transactions(
+        &self,
+        states: &[String],
+        producers: &[ProducerId],
+    ) -> Result<Vec<TransactionListing>> {
+        let view =
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataScope::Topics(&[]), false))
+                .await?;
+        let request = ListTransactionsRequest {
+            state_filters: states.iter().map(|state| state.as_str().into()).collect(),
+            producer_id_filters: producers.to_vec(),
+            ..Default::default()
+        };
+        let mut found = Vec::new();
+        for node in view.brokers.keys() {
+            let response = offsets::retrying(&self.network, self.timeout, || async {
+                let response = self.network.call(*node, &request).await?;
+                let context = || format!("transactions of broker {node}");
+                if let Some(state) = response.unknown_state_filters.first() {
+                    return Err(ClientError::invalid(format!(
+                        "{state} is not a state of transactions, such as {OPEN}"
+                    )));
+                }
+                outcome(response.error_code, None, context, response.transaction_states)
+            });
+            found.extend(response.await?.into_iter().map(|one| TransactionListing {
+                id: one.transactional_id.to_string(),
+                state: one.transaction_state.to_string(),
+                producer_id: one.producer_id,
+            }));
+        }
+        found.sort();
+        found.dedup();
+        Ok(found)
+    }
+
+    /// Describes the last transaction of each of these transactional ids.
+    ///
+    /// # Errors
+    /// The errors of the request; the result has the error of each id: TRANSACTIONAL_ID_NOT_FOUND if there is none.
+    pub async fn describe_transactions(&self, ids: &[String]) -> Result<Each<String, TransactionDescription>> {
+        let mut each = Vec::new();
+        for id in ids {
+            each.push((id.clone(), self.describe_transaction(id).await));
+        }
+        Ok(each)
+    }
+
+    async fn describe_transaction(&self, id: &str) -> Result<TransactionDescription> {
+        let request = DescribeTransactionsRequest { transactional_ids: vec![id.into()] };
+        offsets::retrying(&self.network, self.timeout, || async {
+            let context = || format!("describe the transaction of {id}");
+            let response = self.ask_transaction_coordinator(id, &request).await?;
+            let found = response.transaction_states.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            outcome(found.error_code, None, context, ())?;
+            let partitions = found.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|index| TopicPartition::new(topic.topic.to_string(), *index))
+            });
+            Ok(TransactionDescription {
+                id: id.to_owned(),
+                state: found.transaction_state.to_string(),
+                producer_id: found.producer_id,
+                producer_epoch: found.producer_epoch,
+                timeout: Duration::from_millis(found.transaction_timeout_ms.max(0) as u64),
+                started: Some(found.transaction_start_time_ms).filter(|started| *started >= 0),
+                partitions: partitions.collect(),
+            })
+        })
+        .await
+    }
+
+    /// Aborts the open transaction of a transactional id. Its producer is fenced: its next call fails. Returns whether a
+    /// transaction was open.
+    ///
+    /// # Errors
+    /// The errors of the coordinator: TRANSACTIONAL_ID_NOT_FOUND if there is no such id.
+    pub async fn abort_transaction(&self, id: &str) -> Result<bool> {
+        if self.describe_transaction(id).await?.state != OPEN {
+            return Ok(false);
+        }
+        let request = InitProducerIdRequest {
+            transactional_id: Some(id.into()),
+            transaction_timeout_ms: TIMEOUT_MS,
+            ..InitProducerIdRequest::default()
+        };
+        offsets::retrying(&self.network, self.timeout, || async {
+            let response = self.ask_transaction_coordinator(id, &request).await?;
+            outcome(response.error_code, None, || format!("abort the transaction of {id}"), true)
+        })
+        .await
+    }
+
+    /// Returns the transactions in these topics (in all, if there are none) that no coordinator will end.
+    ///
+    /// # Errors
+    /// The errors of any broker.
+    pub async fn hanging_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
+        let mut suspects = self.open_transactions(topics).await?;
+        if suspects.is_empty() {
+            return Ok(suspects);
+        }
+        let producers: BTreeSet<ProducerId> = suspects.iter().map(|one| one.producer_id).collect();
+        let listed = self.list_transactions(&[], &Vec::from_iter(producers)).await?;
+        let mut known: HashMap<ProducerId, BTreeSet<TopicPartition>> = HashMap::new();
+        for listing in listed.iter().filter(|one| one.state == OPEN || ENDING.contains(&one.state.as_str())) {
+            // An id that is gone has no transaction.
+            if let Ok(found) = self.describe_transaction(&listing.id).await {
+                known.entry(found.producer_id).or_default().extend(found.partitions);
+            }
+        }
+        suspects.retain(|one| known.get(&one.producer_id).is_none_or(|known| !known.contains(&one.partition)));
+        // A transaction that ended meanwhile is no longer open in the partition.
+        let still = if suspects.is_empty() { Vec::new() } else { self.open_transactions(topics).await? };
+        let is_same = |a: &HangingTransaction, b: &HangingTransaction| {
+            (&a.partition, a.producer_id, a.first_offset) == (&b.partition, b.producer_id, b.first_offset)
+        };
+        suspects.retain(|one| still.iter().any(|other| is_same(one, other)));
+        Ok(suspects)
+    }
+
+    /// Aborts a transaction that [`Admin::hanging_transactions`] has returned.
+    ///
+    /// # Errors
+    /// The error of the partition's leader.
+    pub async fn abort_hanging_transaction(&self, hanging: &HangingTransaction) -> Result<()> {
+        let TopicPartition { topic, partition } = &hanging.partition;
+        let marker = WritableTxnMarker {
+            producer_id: hanging.producer_id,
+            producer_epoch: hanging.producer_epoch,
+            transaction_result: false,
+            topics: vec![WritableTxnMarkerTopic { name: topic.as_str().into(), partition_indexes: vec![*partition] }],
+            coordinator_epoch: hanging.coordinator_epoch.max(0),
+            ..WritableTxnMarker::default()
+        };
+        let request = WriteTxnMarkersRequest { markers: vec![marker] };
+        let topics = [Arc::from(topic.as_str())];
+        offsets::retrying(&self.network, self.timeout, || async {
+            let context =
+                || format!("abort the transaction of producer {} in {}", hanging.producer_id, hanging.partition);
+            let view = self.network.refresh(MetadataScope::Topics(&topics), false).await?;
+            let leader = view.leader(topic, *partition);
+            let (leader, _) = leader.ok_or_else(|| ClientError::kafka(ErrorCode::LEADER_NOT_AVAILABLE, context()))?;
+            let response = self.network.call(leader, &request).await?;
+            let written = response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
+            let code = written.map(|partition| partition.error_code).next().ok_or_else(|| unanswered(context()))?;
+            outcome(code, None, context, ())
+        })
+        .await
+    }
+
+    /// Returns the open transactions in partitions of these topics, or of all topics.
+    pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
+        let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
+        let wanted = || if names.is_empty() { MetadataScope::All } else { MetadataScope::Topics(&names) };
+        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted(), false)).await?;
+        if let Some((name, code)) = names.iter().find_map(|name| Some((name, view.errors.get(name)?))) {
+            return Err(ClientError::kafka(*code, format!("topic {name}")));
+        }
+        let mut by_leader: BTreeMap<NodeId, Vec<TopicRequest>> = BTreeMap::new();
+        for topic in view.topics.values().filter(|topic| names.is_empty() || names.contains(&topic.name)) {
+            let mut indexes: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                if let Some(leader) = partition.leader {
+                    indexes.entry(leader).or_default().push(index);
+                }
+            }
+            for (leader, partition_indexes) in indexes {
+                let topic = TopicRequest { name: (&*topic.name).into(), partition_indexes };
+                by_leader.entry(leader).or_default().push(topic);
+            }
+        }
+        let mut open = Vec::new();
+        for (leader, topics) in by_leader {
+            for topic in self.ask_broker(leader, &DescribeProducersRequest { topics }).await?.topics {
+                for partition in topic.partitions {
+                    let name = TopicPartition::new(topic.name.to_string(), partition.partition_index);
+                    let context = || format!("producers of {name}");
+                    let message = partition.error_message.as_ref();
+                    let producers = outcome(partition.error_code, message, context, partition.active_producers)?;
+                    let producers = producers.into_iter().filter(|producer| producer.current_txn_start_offset >= 0);
+                    open.extend(producers.map(|producer| HangingTransaction {
+                        partition: name.clone(),
+                        producer_id: producer.producer_id,
+                        producer_epoch: producer.producer_epoch as ProducerEpoch,
+                        coordinator_epoch: producer.coordinator_epoch,
+                        first_offset: producer.current_txn_start_offset,
+                        last_timestamp: producer.last_timestamp,
+                    }));
+                }
+            }
+        }
+        open.sort_by(|a, b| (&a.partition, a.first_offset).cmp(&(&b.partition, b.first_offset)));
+        Ok(open)
+    }
+
+    async fn ask_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
+        let node = self.network.transaction_coordinator(id).await?;
+        if !self.network.view().brokers.contains_key(&node) {
+            self.network.refresh(MetadataScope::Topics(&[]), false).await?;
+        }
+        self.network.call(node, request).await
+    }
+}

@@ -1,0 +1,128 @@
+//! Users with passwords for SCRAM: describe, set a password, delete.
+//!
+//! The password itself is never sent: brokers get it salted. They change one credential of a user per request.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::Str;
+use strandline_protocol::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use strandline_protocol::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use strandline_security::Secret;
+use strandline_security::sasl::Mechanism;
+use strandline_security::sasl::scram::{Hash, LEAST_ITERATIONS};
+
+use super::{Admin, Each, outcome, unanswered};
+
+/// The mechanisms of a user's passwords, with Kafka's numbers for them.
+const MECHANISMS: [(Mechanism, Hash, i8); 2] =
+    [(Mechanism::ScramSha256, Hash::Sha256, 1), (Mechanism::ScramSha512, Hash::Sha512, 2)];
+
+/// The mechanisms by which a user can log in, each with the iterations of its password.
+pub type UserMechanisms = Vec<(Mechanism, i32)>;
+
+impl Admin {
+    /// Returns these users, or all.
+    ///
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED without DESCRIBE on the cluster; RESOURCE_NOT_FOUND for an unknown user.
+    pub async fn describe_users(&self, users: &[String]) -> Result<Each<String, UserMechanisms>> {
+        let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
+        let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
+        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        outcome(response.error_code, response.error_message.as_ref(), || "describe users".to_owned(), ())?;
+        let each = response.results.into_iter().map(|found| {
+            let known = |code: i8| MECHANISMS.iter().find(|(.., known)| *known == code).map(|(name, ..)| *name);
+            let infos = found.credential_infos.iter();
+            let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
+            let context = || format!("describe user {}", found.user);
+            let result = outcome(found.error_code, found.error_message.as_ref(), context, mechanisms);
+            (found.user.to_string(), result)
+        });
+        Ok(each.collect())
+    }
+
+    /// Sets the password of a user for these mechanisms, or for both. Creates the user if there is none with this name.
+    ///
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; UNSUPPORTED_SASL_MECHANISM for a mechanism without
+    /// SCRAM; UNACCEPTABLE_CREDENTIAL for an empty name, or iterations that are not from 4096 to 16384.
+    pub async fn set_password(
+        &self,
+        user: &str,
+        password: &Secret,
+        mechanisms: &[Mechanism],
+        iterations: Option<NonZeroU32>,
+    ) -> Result<()> {
+        if let Some(other) = mechanisms.iter().find(|wanted| MECHANISMS.iter().all(|(known, ..)| known != *wanted)) {
+            let sentence = format!(
+                "{other} has no passwords that can be set: the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
+            );
+            return Err(ClientError::invalid(sentence));
+        }
+        if password.reveal().is_empty() {
+            return Err(ClientError::invalid(format!("the password of user {user} is empty")));
+        }
+        let iterations = iterations.or(NonZeroU32::new(LEAST_ITERATIONS)).unwrap_or(NonZeroU32::MIN);
+        for (mechanism, hash, code) in MECHANISMS {
+            if !mechanisms.is_empty() && !mechanisms.contains(&mechanism) {
+                continue;
+            }
+            let salt = rand::random::<[u8; 20]>();
+            let upsertion = ScramCredentialUpsertion {
+                user: Str::from(user),
+                mechanism: code,
+                iterations: i32::try_from(iterations.get()).unwrap_or(i32::MAX),
+                salt: Bytes::copy_from_slice(&salt),
+                salted_password: Bytes::from(hash.salted(password, &salt, iterations)),
+            };
+            self.alter_user(
+                user,
+                AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes users with all their passwords. Connections that are open stay open.
+    ///
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED without ALTER on the cluster; RESOURCE_NOT_FOUND for an unknown user.
+    pub async fn delete_users(&self, users: &[String]) -> Result<Each<String, ()>> {
+        if users.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut each = Vec::new();
+        for (user, described) in self.describe_users(users).await? {
+            let result = match described {
+                Ok(mechanisms) => self.delete_credentials(&user, &mechanisms).await,
+                Err(error) => Err(error),
+            };
+            each.push((user, result));
+        }
+        Ok(each)
+    }
+
+    async fn delete_credentials(&self, user: &str, mechanisms: &UserMechanisms) -> Result<()> {
+        for (.., code) in MECHANISMS.iter().filter(|(known, ..)| mechanisms.iter().any(|(has, _)| has == known)) {
+            let deletion = ScramCredentialDeletion { user: Str::from(user), mechanism: *code };
+            self.alter_user(user, AlterUserScramCredentialsRequest { deletions: vec![deletion], ..Default::default() })
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn alter_user(&self, user: &str, request: AlterUserScramCredentialsRequest) -> Result<()> {
+        let first = |response: &<AlterUserScramCredentialsRequest as strandline_protocol::Request>::Response| {
+            response.results.first().map(|result| result.error_code)
+        };
+        let response = self.ask_until(&request, first).await?;
+        let context = || format!("alter user {user}");
+        let result = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
+        outcome(result.error_code, result.error_message.as_ref(), context, ())
+    }
+}

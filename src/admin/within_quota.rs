@@ -1,0 +1,42 @@
+//! Repeats requests that create or delete partitions while the client is over its quota (KIP-599), as Java's client does.
+
+use futures_util::future::BoxFuture;
+use strandline_connection::Result;
+use strandline_protocol::ErrorCode;
+
+use super::{Admin, Each};
+
+impl Admin {
+    /// Sends a request for `items`, and again for those that are refused because of a quota, until the time-out. The
+    /// connection keeps still for the throttle time by itself.
+    ///
+    /// # Errors
+    /// The errors of the first request.
+    pub(super) async fn within_quota<'a, I: Clone, T>(
+        &'a self,
+        items: &[I],
+        ask: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<Each<String, T>>>,
+    ) -> Result<Each<String, T>> {
+        let clock = &self.network.connector().clock;
+        let deadline = clock.monotonic() + self.timeout;
+        let mut each = ask(self, items.to_vec()).await?;
+        loop {
+            let refused = each.iter().map(|(_, result)| {
+                let error = result.as_ref().err();
+                error.is_some_and(|error| error.code() == Some(ErrorCode::THROTTLING_QUOTA_EXCEEDED))
+            });
+            let refused: Vec<usize> =
+                refused.enumerate().filter_map(|(n, is_refused)| is_refused.then_some(n)).collect();
+            if refused.is_empty() || clock.monotonic() >= deadline {
+                return Ok(each);
+            }
+            clock.sleep(self.network.config().retry.first).await;
+            let again = refused.iter().map(|&n| items[n].clone()).collect();
+            // If this request fails, the refusals are what is known.
+            let Ok(answers) = ask(self, again).await else { return Ok(each) };
+            for (n, answer) in refused.into_iter().zip(answers) {
+                each[n] = answer;
+            }
+        }
+    }
+}

@@ -1,0 +1,399 @@
+//! The client's config keys as typed values, which are parsed once when a client is created.
+
+use std::time::Duration;
+
+use strandline_common::datetime::parse_duration_millis;
+use strandline_common::ids::Timestamp;
+use strandline_config::client::{self, consumer, producer};
+use strandline_config::listener::SecurityProtocol;
+use strandline_config::security::{self, SecurityKeys};
+use strandline_config::{Scope, Values, rules};
+use strandline_connection::ConnectionOptions;
+use strandline_connection::{ClientError, Result};
+use strandline_record::{Codec, Compression};
+use strandline_security::Security;
+
+use strandline_connection::Connector;
+
+fn ms(value: i64) -> Duration {
+    Duration::from_millis(value.max(0) as u64)
+}
+
+/// The configuration of a client's connections.
+#[derive(Debug, Clone)]
+pub struct NetworkConfig {
+    /// `bootstrap.servers`, as host and port.
+    pub bootstrap: Vec<(String, u16)>,
+    /// `client.id`
+    pub client_id: String,
+    /// `request.timeout.ms`
+    pub request_timeout: Duration,
+    /// `retry.backoff.ms` and `retry.backoff.max.ms`
+    pub retry: Backoff,
+    /// `reconnect.backoff.ms` and `reconnect.backoff.max.ms`
+    pub reconnect: Backoff,
+    /// `metadata.max.age.ms`
+    pub metadata_max_age: Duration,
+    /// `connections.max.idle.ms`; `None`: never closed.
+    pub max_idle: Option<Duration>,
+    /// `socket.connection.setup.timeout.ms`
+    pub connect_timeout: Duration,
+    /// TLS and authentication.
+    pub security: Security,
+}
+
+/// A delay that doubles with each failure, up to a limit, with 20 percent of jitter.
+#[derive(Debug, Clone, Copy)]
+pub struct Backoff {
+    /// The first delay.
+    pub first: Duration,
+    /// The longest delay.
+    pub longest: Duration,
+}
+
+impl Backoff {
+    /// Reads `retry.backoff.ms` and `retry.backoff.max.ms`.
+    fn of_retries(values: &Values) -> Backoff {
+        let (first, longest) = (values.get(client::RETRY_BACKOFF_MS), values.get(client::RETRY_BACKOFF_MAX_MS));
+        Backoff { first: ms(first), longest: ms(longest) }
+    }
+
+    /// Returns the delay after this number of consecutive failures; zero without a failure.
+    pub fn after(&self, failures: u32) -> Duration {
+        self.spread(failures, rand::random())
+    }
+
+    /// Like [`Backoff::after`], with a part of the jitter, from 0 to 1, instead of a random one.
+    pub fn spread(&self, failures: u32, part: f64) -> Duration {
+        if failures == 0 {
+            return Duration::ZERO;
+        }
+        let delay = self.first.saturating_mul(1 << (failures - 1).min(20)).min(self.longest);
+        delay.mul_f64(0.8 + 0.4 * part)
+    }
+}
+
+/// The jitter of a state machine: numbers from 0 to 1. A seed always gives the same ones.
+#[derive(Debug)]
+pub struct Jitter(u64);
+
+impl Jitter {
+    /// Creates the sequence of this seed.
+    pub fn new(seed: u64) -> Jitter {
+        Jitter(seed)
+    }
+
+    /// Returns the next number of the sequence.
+    pub fn draw(&mut self) -> f64 {
+        // splitmix64
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.0;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((mixed ^ (mixed >> 31)) >> 11) as f64 / (1u64 << 53) as f64
+    }
+}
+
+impl NetworkConfig {
+    /// Reads the keys from a client's configuration, of any scope, and the certificates that they name.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] for a server that is not host:port, and for settings of TLS or SASL that cannot be used.
+    pub fn new(connector: &Connector, values: &Values) -> Result<NetworkConfig> {
+        let bootstrap = values
+            .get(client::BOOTSTRAP_SERVERS)
+            .iter()
+            .map(|server| {
+                parse_server(server).ok_or_else(|| {
+                    ClientError::invalid(format!("bootstrap.servers has {server:?}: each must be host:port"))
+                })
+            })
+            .collect::<Result<Vec<_>>>()?;
+        let idle = values.get(client::CONNECTIONS_MAX_IDLE_MS);
+        // The table of keys allows no other names.
+        let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
+        let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
+        let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityKeys::of_client(values));
+        let security = Security::of(protocol, &mechanism, &keys, connector.tokens.clone());
+        Ok(NetworkConfig {
+            bootstrap,
+            client_id: values.get(client::CLIENT_ID),
+            request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
+            retry: Backoff::of_retries(values),
+            reconnect: Backoff {
+                first: ms(values.get(client::RECONNECT_BACKOFF_MS)),
+                longest: ms(values.get(client::RECONNECT_BACKOFF_MAX_MS)),
+            },
+            metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
+            max_idle: (idle >= 0).then(|| ms(idle)),
+            connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
+            security: security.map_err(|error| ClientError::invalid(error.to_string()))?,
+        })
+    }
+
+    /// Returns the configuration of each connection.
+    pub fn connections(&self) -> ConnectionOptions {
+        ConnectionOptions {
+            client_id: self.client_id.as_str().into(),
+            connect_timeout: self.connect_timeout,
+            request_timeout: self.request_timeout,
+            max_idle: self.max_idle,
+        }
+    }
+}
+
+/// Parses `host:port` or `[v6]:port`, with or without `PROTOCOL://` in front.
+fn parse_server(server: &str) -> Option<(String, u16)> {
+    let server = server.trim();
+    let server = server.split_once("://").map_or(server, |(_, rest)| rest);
+    let (host, port) = server.rsplit_once(':')?;
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    if host.is_empty() {
+        return None;
+    }
+    Some((host.to_owned(), port.parse().ok().filter(|port| *port != 0)?))
+}
+
+/// The configuration of a producer.
+#[derive(Debug, Clone)]
+pub struct ProducerConfig {
+    /// `acks`: -1 for `all`, 1, or 0.
+    pub acks: i16,
+    /// Whether the producer is idempotent: `enable.idempotence`, unless another key rules it out.
+    pub idempotent: bool,
+    /// `batch.size`, in bytes.
+    pub batch_size: usize,
+    /// Whether a large table may have larger batches: `batch.size` is not set.
+    pub may_grow: bool,
+    /// `linger.ms`
+    pub linger: Duration,
+    /// `buffer.memory`, in bytes.
+    pub buffer_memory: usize,
+    /// `max.block.ms`
+    pub max_block: Duration,
+    /// `max.request.size`, in bytes.
+    pub max_request_size: usize,
+    /// `compression.type` and its level.
+    pub compression: Compression,
+    /// `retries`
+    pub retries: i32,
+    /// `delivery.timeout.ms`
+    pub delivery_timeout: Duration,
+    /// `request.timeout.ms`
+    pub request_timeout: Duration,
+    /// `max.in.flight.requests.per.connection`
+    pub max_in_flight: usize,
+    /// `partitioner.ignore.keys`
+    pub ignore_keys: bool,
+    /// `retry.backoff.ms` and `retry.backoff.max.ms`
+    pub retry: Backoff,
+    /// `transactional.id` and `transaction.timeout.ms`
+    pub transactional: Option<(String, i32)>,
+}
+
+impl ProducerConfig {
+    /// Reads the keys from a producer's configuration.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] for a level that the codec does not have.
+    pub fn new(values: &Values) -> Result<ProducerConfig> {
+        debug_assert_eq!(values.owner().scope, Scope::Producer);
+        let invalid = |error: &dyn std::fmt::Display| ClientError::invalid(error.to_string());
+        let codec: Codec = values.get(producer::COMPRESSION_TYPE).parse().map_err(|error| invalid(&error))?;
+        let level = match codec {
+            Codec::Gzip => Some(values.get(producer::COMPRESSION_GZIP_LEVEL)),
+            Codec::Zstd => Some(values.get(producer::COMPRESSION_ZSTD_LEVEL)),
+            _ => None,
+        };
+        let compression = match level {
+            Some(level) => Compression::with_level(codec, level).map_err(|error| invalid(&error))?,
+            None => Compression::new(codec),
+        };
+        Ok(ProducerConfig {
+            acks: match values.get(producer::ACKS).as_str() {
+                "0" => 0,
+                "1" => 1,
+                _ => -1,
+            },
+            idempotent: rules::idempotence(values),
+            batch_size: values.get(producer::BATCH_SIZE) as usize,
+            may_grow: !values.is_set(producer::BATCH_SIZE),
+            linger: ms(values.get(producer::LINGER_MS)),
+            buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,
+            max_block: ms(values.get(producer::MAX_BLOCK_MS)),
+            max_request_size: values.get(producer::MAX_REQUEST_SIZE) as usize,
+            compression,
+            retries: values.get(producer::RETRIES),
+            delivery_timeout: ms(rules::delivery_timeout_ms(values)),
+            request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
+            max_in_flight: values.get(producer::MAX_IN_FLIGHT_REQUESTS_PER_CONNECTION) as usize,
+            ignore_keys: values.get(producer::PARTITIONER_IGNORE_KEYS),
+            retry: Backoff::of_retries(values),
+            transactional: values
+                .get(producer::TRANSACTIONAL_ID)
+                .map(|id| (id, i32::try_from(values.get(producer::TRANSACTION_TIMEOUT_MS)).unwrap_or(i32::MAX))),
+        })
+    }
+}
+
+/// The start position if there is no committed offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OffsetReset {
+    /// After the last record.
+    Latest,
+    /// At the first available record.
+    Earliest,
+    /// None: the consumer returns an error.
+    None,
+    /// At the first record that is not older than this.
+    ByDuration(Duration),
+}
+
+/// The configuration of a consumer.
+#[derive(Debug, Clone)]
+pub struct ConsumerConfig {
+    /// `group.id`
+    pub group_id: Option<String>,
+    /// `group.instance.id`
+    pub group_instance_id: Option<String>,
+    /// `partition.assignment.strategy`, by Kafka's short names.
+    pub assignors: Vec<String>,
+    /// Whether the coordinator assigns the partitions: `group.protocol` is `consumer`.
+    pub follows_coordinator: bool,
+    /// `group.remote.assignor`
+    pub remote_assignor: Option<String>,
+    /// `auto.offset.reset`
+    pub offset_reset: OffsetReset,
+    /// Whether `auto.offset.reset` is not set.
+    pub offset_reset_is_default: bool,
+    /// `enable.auto.commit` and `auto.commit.interval.ms`
+    pub auto_commit: Option<Duration>,
+    /// `session.timeout.ms`
+    pub session_timeout: Duration,
+    /// `heartbeat.interval.ms`
+    pub heartbeat_interval: Duration,
+    /// `max.poll.interval.ms`
+    pub max_poll_interval: Duration,
+    /// `max.poll.records`
+    pub max_poll_records: usize,
+    /// `fetch.min.bytes`
+    pub fetch_min_bytes: i32,
+    /// `fetch.max.wait.ms`
+    pub fetch_max_wait: Duration,
+    /// `fetch.max.bytes`
+    pub fetch_max_bytes: i32,
+    /// `max.partition.fetch.bytes`
+    pub max_partition_fetch_bytes: i32,
+    /// Whether `isolation.level` is `read_committed`.
+    pub read_committed: bool,
+    /// `check.crcs`
+    pub check_crcs: bool,
+    /// `client.rack`
+    pub rack: String,
+    /// `allow.auto.create.topics`
+    pub allow_auto_create: bool,
+    /// `exclude.internal.topics`
+    pub exclude_internal: bool,
+    /// `default.api.timeout.ms`
+    pub api_timeout: Duration,
+    /// `retry.backoff.ms` and `retry.backoff.max.ms`
+    pub retry: Backoff,
+}
+
+impl ConsumerConfig {
+    /// Reads the keys from a consumer's configuration.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] for an `auto.offset.reset` with an invalid duration.
+    pub fn new(values: &Values) -> Result<ConsumerConfig> {
+        debug_assert_eq!(values.owner().scope, Scope::Consumer);
+        let reset = values.get(consumer::AUTO_OFFSET_RESET);
+        let offset_reset = match reset.as_str() {
+            "latest" => OffsetReset::Latest,
+            "earliest" => OffsetReset::Earliest,
+            "none" => OffsetReset::None,
+            other => {
+                let millis = other.strip_prefix("by_duration:").and_then(parse_duration_millis).ok_or_else(|| {
+                    ClientError::invalid(format!(
+                        "auto.offset.reset is {other:?}: it must be latest, earliest, none, or by_duration:PnDTnHnMn.nS"
+                    ))
+                })?;
+                OffsetReset::ByDuration(Duration::from_millis(millis.unsigned_abs()))
+            }
+        };
+        let interval = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
+        Ok(ConsumerConfig {
+            group_id: values.get(consumer::GROUP_ID).filter(|group| !group.is_empty()),
+            group_instance_id: values.get(consumer::GROUP_INSTANCE_ID),
+            assignors: values.get(consumer::PARTITION_ASSIGNMENT_STRATEGY).iter().map(|name| short(name)).collect(),
+            follows_coordinator: values.get(consumer::GROUP_PROTOCOL).eq_ignore_ascii_case("consumer"),
+            remote_assignor: values.get(consumer::GROUP_REMOTE_ASSIGNOR),
+            offset_reset,
+            offset_reset_is_default: !values.is_set(consumer::AUTO_OFFSET_RESET),
+            auto_commit: values.get(consumer::ENABLE_AUTO_COMMIT).then(|| ms(interval)),
+            session_timeout: ms(values.get(consumer::SESSION_TIMEOUT_MS)),
+            heartbeat_interval: ms(values.get(consumer::HEARTBEAT_INTERVAL_MS)),
+            max_poll_interval: ms(values.get(consumer::MAX_POLL_INTERVAL_MS)),
+            max_poll_records: values.get(consumer::MAX_POLL_RECORDS) as usize,
+            fetch_min_bytes: values.get(consumer::FETCH_MIN_BYTES) as i32,
+            fetch_max_wait: ms(values.get(consumer::FETCH_MAX_WAIT_MS)),
+            fetch_max_bytes: values.get(consumer::FETCH_MAX_BYTES) as i32,
+            max_partition_fetch_bytes: values.get(consumer::MAX_PARTITION_FETCH_BYTES) as i32,
+            read_committed: values.get(consumer::ISOLATION_LEVEL) == "read_committed",
+            check_crcs: values.get(consumer::CHECK_CRCS),
+            rack: values.get(consumer::CLIENT_RACK),
+            allow_auto_create: values.get(consumer::ALLOW_AUTO_CREATE_TOPICS),
+            exclude_internal: values.get(consumer::EXCLUDE_INTERNAL_TOPICS),
+            api_timeout: ms(values.get(consumer::DEFAULT_API_TIMEOUT_MS)),
+            retry: Backoff::of_retries(values),
+        })
+    }
+}
+
+/// Returns the short name of an assignor. The names of classes are accepted too: Java's are in existing config files, and
+/// those of kafka-python in existing programs.
+fn short(name: &str) -> String {
+    match name.rsplit('.').next() {
+        Some("RangeAssignor" | "RangePartitionAssignor") => "range".to_owned(),
+        Some("RoundRobinAssignor" | "RoundRobinPartitionAssignor") => "roundrobin".to_owned(),
+        Some("StickyAssignor" | "StickyPartitionAssignor") => "sticky".to_owned(),
+        Some("CooperativeStickyAssignor") => "cooperative-sticky".to_owned(),
+        _ => name.to_owned(),
+    }
+}
+
+impl OffsetReset {
+    /// Returns the timestamp for a ListOffsets request; `None` if there is nothing to look up.
+    pub fn timestamp(self, now: Timestamp) -> Option<Timestamp> {
+        match self {
+            OffsetReset::Latest => Some(-1),
+            OffsetReset::Earliest => Some(-2),
+            OffsetReset::None => None,
+            OffsetReset::ByDuration(age) => Some(now.saturating_sub(age.as_millis() as i64).max(0)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_host_and_port() {
+        assert_eq!(parse_server("a:9092"), Some(("a".to_owned(), 9092)));
+        assert_eq!(parse_server(" PLAINTEXT://[::1]:9092"), Some(("::1".to_owned(), 9092)));
+        for wrong in ["a", "a:", ":1", "a:0", "a:99999"] {
+            assert_eq!(parse_server(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_backoff_doubles_up_to_its_limit() {
+        let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_millis(1000) };
+        assert_eq!(backoff.after(0), Duration::ZERO);
+        for (failures, about) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (400, 1000)] {
+            let rest = backoff.after(failures).as_millis();
+            assert!((about * 8 / 10..=about * 12 / 10).contains(&rest), "{failures}: {rest}");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! What every client of a Kafka cluster needs: connections to its brokers, its metadata, and the requests for offsets.
+//!
+//! | topic | module |
+//! |---|---|
+//! | choosing the broker for a request | [`Network`], with the cluster's [`metadata`] |
+//! | failures that keep a client from its cluster | [`trouble`], shown by [`notices`] |
+//! | config keys as typed values | [`config`] |
+//! | the ends of logs, and the commits of groups | [`offsets`] |
+//! | reading one partition as bytes | [`fetch`] |
+//!
+//! All clients run on the runtime, the clock and the transport that they are given
+//! ([`Connector`](strandline_connection::Connector)). This crate does not depend on the broker's code: it uses the Kafka
+//! protocol for Apache Kafka and for Strandline alike.
+
+pub mod config;
+#[cfg(test)]
+mod connection_tests;
+pub mod fetch;
+pub mod metadata;
+mod network;
+pub mod notices;
+pub mod offsets;
+pub mod trouble;
+
+pub use network::{MetadataScope, Network, Purpose};

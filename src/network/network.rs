@@ -1,0 +1,594 @@
+//! The connections to all brokers of a cluster, opened on demand, and the cluster's metadata.
+//!
+//! Each producer, consumer and admin client has one. After a failed attempt, a connection is not tried again before its
+//! backoff is over (`reconnect.backoff.ms`, doubling). Several callers that need the same connection wait for one
+//! attempt.
+//!
+//! A broker may be reachable but have stale metadata: one that is cut off from the others still names itself as the
+//! leader. Or it accepts a connection but does not answer. So a caller whose request timed out marks the broker as
+//! doubtful ([`Network::doubt`]). Requests that any broker can answer go to the other brokers first, until one of them
+//! has returned metadata.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, RwLock};
+use strandline_common::ids::{LeaderEpoch, NodeId};
+use strandline_connection::Connector;
+use strandline_connection::{ClientError, Result};
+use strandline_connection::{Connection, Stage};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
+
+use super::config::NetworkConfig;
+use super::metadata::{BrokerView, ClusterView, TopicView};
+use super::trouble::{EARLY, Troubles};
+
+/// How long [`Network::any`] waits for an address before it also tries the next one.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// The key type of transactional ids in FindCoordinator requests.
+const TRANSACTIONAL_ID: i8 = 1;
+
+/// The topics of a metadata request.
+#[derive(Debug, Clone, Copy)]
+pub enum MetadataScope<'a> {
+    /// All topics.
+    All,
+    /// These topics.
+    Topics(&'a [Arc<str>]),
+}
+
+/// The purpose of a connection. A broker answers the requests of a connection one after the other, so requests that may
+/// wait at the broker have their own connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// Requests that are answered at once.
+    Main,
+    /// Fetches, which wait for records.
+    Fetch,
+    /// A group's requests that are answered at once: heartbeats, commits, leaving.
+    Group,
+    /// JoinGroup and SyncGroup, which wait for the other members of the group.
+    Join,
+}
+
+/// The connections to all brokers of a cluster.
+#[derive(Debug)]
+pub struct Network {
+    connector: Connector,
+    config: NetworkConfig,
+    view: RwLock<Arc<ClusterView>>,
+    slots: Mutex<HashMap<(String, u16, Purpose), Arc<Slot>>>,
+    /// One metadata request at a time.
+    refreshing: tokio::sync::Mutex<()>,
+    /// When the metadata was last requested, in milliseconds on the monotonic clock.
+    refreshed: AtomicU64,
+    coordinators: Mutex<HashMap<String, NodeId>>,
+    /// The `host:port` of doubtful brokers, which are tried last.
+    doubted: Mutex<HashSet<String>>,
+    troubles: Troubles,
+    /// Whether any connection was opened so far.
+    reached: AtomicBool,
+}
+
+/// The connection to one address.
+#[derive(Debug, Default)]
+struct Slot {
+    ready: RwLock<Option<Arc<Connection>>>,
+    attempt: tokio::sync::Mutex<Attempt>,
+}
+
+#[derive(Debug, Default)]
+struct Attempt {
+    failures: u32,
+    /// On the monotonic clock.
+    not_before: Duration,
+}
+
+impl Network {
+    /// Creates a network that knows only its bootstrap servers, and has no connection yet.
+    pub fn new(connector: Connector, config: NetworkConfig) -> Arc<Network> {
+        let connector = Connector { security: config.security.clone(), ..connector };
+        Arc::new(Network {
+            connector,
+            config,
+            view: RwLock::default(),
+            slots: Mutex::default(),
+            refreshing: tokio::sync::Mutex::default(),
+            refreshed: AtomicU64::new(0),
+            coordinators: Mutex::default(),
+            doubted: Mutex::default(),
+            troubles: Troubles::default(),
+            reached: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns its clock, transport and runtime.
+    pub fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    /// Returns its configuration.
+    pub fn config(&self) -> &NetworkConfig {
+        &self.config
+    }
+
+    /// Returns the name with which the client logs in, if it knows it.
+    pub fn user(&self) -> Option<&str> {
+        self.config.security.login.as_ref()?.user()
+    }
+
+    /// Returns who lacks a permission, if a request was refused for that reason.
+    fn lacks(&self, code: ErrorCode) -> Option<String> {
+        let user = self.user().filter(|_| code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+        Some(format!("this client is user {user}"))
+    }
+
+    /// Returns the current failures that keep this client from its cluster.
+    pub fn troubles(&self) -> &Troubles {
+        &self.troubles
+    }
+
+    /// Notes that `what` failed now: see [`Troubles::failed`].
+    pub fn note_trouble(&self, what: &str, error: &ClientError) {
+        self.troubles.failed(what, self.connector.clock.monotonic(), error);
+    }
+
+    /// Returns the failure that explains a timeout now.
+    pub fn trouble(&self) -> Option<ClientError> {
+        self.troubles.latest(self.connector.clock.monotonic())
+    }
+
+    /// Returns the cluster's metadata.
+    pub fn view(&self) -> Arc<ClusterView> {
+        self.view.read().clone()
+    }
+
+    /// Returns the age of the metadata.
+    pub fn age(&self) -> Duration {
+        let refreshed = Duration::from_millis(self.refreshed.load(Ordering::Relaxed));
+        self.connector.clock.monotonic().saturating_sub(refreshed)
+    }
+
+    /// Returns a connection to a broker.
+    ///
+    /// # Errors
+    /// [`ClientError::Disconnected`] and [`ClientError::Timeout`]; also for a broker that is not in the metadata.
+    pub async fn connection(&self, node: NodeId) -> Result<Arc<Connection>> {
+        self.connection_for(node, Purpose::Main).await
+    }
+
+    /// Like [`Network::connection`], for a separate purpose.
+    ///
+    /// # Errors
+    /// The errors of [`Network::connection`].
+    pub async fn connection_for(&self, node: NodeId, purpose: Purpose) -> Result<Arc<Connection>> {
+        let address = self.view.read().brokers.get(&node).map(|broker| (broker.host.clone(), broker.port, purpose));
+        match address {
+            Some(address) => self.connect(address, Some(node)).await,
+            None => Err(ClientError::disconnected(
+                &format!("broker {node}").into(),
+                "it is not in the cluster's \
+                 metadata",
+            )),
+        }
+    }
+
+    /// Returns the connection to a broker, if it is open.
+    pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
+        let address = self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, Purpose::Main))?;
+        self.slots.lock().get(&address)?.open()
+    }
+
+    /// Returns when a call that began at `began` has taken `within`, on the monotonic clock. The time for which a quota
+    /// keeps the client still does not count.
+    pub fn deadline(&self, began: Duration, within: Duration) -> Duration {
+        began.max(self.muted_until()) + within
+    }
+
+    /// Returns until when a quota keeps the client still, on the monotonic clock; zero if none has.
+    pub fn muted_until(&self) -> Duration {
+        let slots = self.slots.lock();
+        slots.values().filter_map(|slot| Some(slot.open()?.muted_until())).max().unwrap_or_default()
+    }
+
+    /// Uses an open connection for all requests to the broker at this address.
+    pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
+        let slot = self.slots.lock().entry((host.to_owned(), port, Purpose::Main)).or_default().clone();
+        *slot.ready.write() = Some(connection);
+        self.reached.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns a connection to any broker that answers. It tries open connections first, then the cluster's brokers,
+    /// then the bootstrap servers; doubtful brokers come last. An attempt that takes long continues beside the next one,
+    /// because a broker that hangs still accepts connections.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub fn any(&self) -> BoxFuture<'_, Result<Arc<Connection>>> {
+        Box::pin(async move {
+            let doubted = self.doubted.lock().clone();
+            let is_doubted = |(host, port): &(String, u16)| doubted.contains(&format!("{host}:{port}"));
+            let mut open: Vec<_> = {
+                let slots = self.slots.lock();
+                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == Purpose::Main);
+                main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
+            };
+            open.retain(|(address, _)| !is_doubted(address));
+            if let Some((_, connection)) = open.into_iter().min_by_key(|(_, connection)| connection.in_flight()) {
+                return Ok(connection);
+            }
+            let brokers = self.view();
+            let mut addresses: Vec<_> = brokers.brokers.values().map(|b| (b.host.clone(), b.port)).collect();
+            let turn = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
+            let first = turn(addresses.len());
+            addresses.rotate_left(first);
+            let mut bootstrap = self.config.bootstrap.clone();
+            let first = turn(bootstrap.len());
+            bootstrap.rotate_left(first);
+            addresses.extend(bootstrap);
+            // The sort is stable: the order among the others is kept.
+            addresses.sort_by_key(is_doubted);
+            let mut last = ClientError::disconnected(&"the cluster".into(), "bootstrap.servers is empty");
+            let mut addresses = addresses.into_iter();
+            let mut attempts = FuturesUnordered::new();
+            loop {
+                if let Some((host, port)) = addresses.next() {
+                    let address = format!("{host}:{port}");
+                    let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
+                    let connecting = self.connect((host, port, Purpose::Main), broker.map(|broker| broker.id));
+                    attempts.push(async move { (address, connecting.await) });
+                }
+                let ended = tokio::select! {
+                    biased;
+                    ended = attempts.next() => ended,
+                    () = async { self.connector.clock.sleep(HEAD_START).await }, if addresses.len() > 0 => continue,
+                };
+                match ended {
+                    None => return Err(last),
+                    Some((_, Ok(connection))) => return Ok(connection),
+                    // The other brokers have the same users and CAs.
+                    Some((_, Err(error))) if error.is_refusal() => return Err(error),
+                    Some((address, Err(error))) => {
+                        self.doubt_at(&address);
+                        last = error;
+                    }
+                }
+            }
+        })
+    }
+
+    /// Marks a broker as doubtful: requests that any broker can answer go to it last, until another has returned
+    /// metadata.
+    pub fn doubt(&self, node: NodeId) {
+        let address = self.view.read().brokers.get(&node).map(|broker| format!("{}:{}", broker.host, broker.port));
+        self.doubted.lock().extend(address);
+    }
+
+    /// Like [`Network::doubt`], for the broker at this `host:port`.
+    pub fn doubt_at(&self, address: &str) {
+        self.doubted.lock().insert(address.to_owned());
+    }
+
+    /// Sends a request to any broker that answers, and marks a broker that does not as doubtful.
+    ///
+    /// # Errors
+    /// The errors of [`Network::any`] and [`Connection::call`].
+    pub async fn call_any<R: Request>(&self, request: &R) -> Result<R::Response> {
+        let connection = self.any().await?;
+        self.ask(&connection, request, connection.version(R::KEY)?).await
+    }
+
+    async fn ask<R: Request>(&self, of: &Connection, request: &R, version: i16) -> Result<R::Response> {
+        of.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
+            if error.wants_metadata() {
+                self.doubt_at(of.address());
+            }
+        })
+    }
+
+    /// Connects to an address; `advertised` is the broker that advertises it.
+    fn connect(
+        &self,
+        address: (String, u16, Purpose),
+        advertised: Option<NodeId>,
+    ) -> BoxFuture<'_, Result<Arc<Connection>>> {
+        Box::pin(async move {
+            let slot = self.slots.lock().entry(address.clone()).or_default().clone();
+            if let Some(connection) = slot.open() {
+                return Ok(connection);
+            }
+            let mut attempt = slot.attempt.lock().await;
+            if let Some(connection) = slot.open() {
+                return Ok(connection);
+            }
+            let rest = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
+            if !rest.is_zero() {
+                self.connector.clock.sleep(rest).await;
+            }
+            let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
+            let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
+            let mut opened = self.open(&address, &name, advertised).await;
+            if let (true, Ok(connection)) = (may_lack_login, &opened) {
+                opened = match connection.check_no_login().await {
+                    Ok(()) => self.open(&address, &name, advertised).await,
+                    Err(error) => Err(error),
+                };
+            }
+            match opened {
+                Ok(connection) => {
+                    self.reached.store(true, Ordering::Relaxed);
+                    attempt.failures = 0;
+                    self.troubles.passed(&name);
+                    *slot.ready.write() = Some(connection.clone());
+                    Ok(connection)
+                }
+                Err(error) => {
+                    let error = if self.reached.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
+                    attempt.failures += 1;
+                    attempt.not_before =
+                        self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
+                    self.note_trouble(&name, &error);
+                    Err(error)
+                }
+            }
+        })
+    }
+
+    /// Opens a connection, and logs early if it takes long.
+    async fn open(
+        &self,
+        (host, port, _): &(String, u16, Purpose),
+        address: &Arc<str>,
+        advertised: Option<NodeId>,
+    ) -> Result<Arc<Connection>> {
+        let clock = &self.connector.clock;
+        let began = clock.monotonic();
+        // The user may not know this address, so the error says where it comes from.
+        let origin = match advertised {
+            Some(node) if !self.config.bootstrap.contains(&(host.clone(), *port)) => {
+                format!(" (broker {node} advertises this address)")
+            }
+            _ => String::new(),
+        };
+        let stage = Mutex::new(Stage::Connecting);
+        let opening = async {
+            let options = self.config.connections();
+            let opened = Connection::dial_watched(&self.connector, host, *port, options, &stage).await;
+            let stage = *stage.lock();
+            opened.map_err(|error| if stage <= Stage::Handshaking { error.with(&origin) } else { error })
+        };
+        let mut opening = std::pin::pin!(opening);
+        tokio::select! {
+            opened = &mut opening => return opened,
+            () = clock.sleep(2 * EARLY) => {}
+        }
+        let late = stage.lock().silence();
+        self.troubles.failed_since(
+            address,
+            began,
+            clock.monotonic(),
+            &ClientError::disconnected(address, late).with(&origin),
+        );
+        opening.await
+    }
+
+    /// Sends a request to one broker.
+    ///
+    /// # Errors
+    /// The errors of [`Network::connection`] and [`Connection::call`].
+    pub async fn call<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
+        self.connection(node).await?.call(request).await
+    }
+
+    /// Requests metadata and returns the new view. `create` lets the broker create missing topics.
+    ///
+    /// # Errors
+    /// Connection errors. A topic's own error is in [`ClusterView::errors`].
+    pub fn refresh<'a>(&'a self, wanted: MetadataScope<'a>, create: bool) -> BoxFuture<'a, Result<Arc<ClusterView>>> {
+        Box::pin(async move {
+            let _one = self.refreshing.lock().await;
+            let connection = self.any().await?;
+            let version = connection.version(ApiKey::Metadata)?;
+            let topics = match wanted {
+                // Version 0 requests all topics with an empty list; later versions with null.
+                MetadataScope::All if version == 0 => Some(Vec::new()),
+                MetadataScope::All => None,
+                MetadataScope::Topics(names) => Some(
+                    names
+                        .iter()
+                        .map(|name| MetadataRequestTopic { name: Some(Str::from(&**name)), ..Default::default() })
+                        .collect(),
+                ),
+            };
+            let request = MetadataRequest {
+                topics,
+                allow_auto_topic_creation: create || version < 4,
+                ..MetadataRequest::default()
+            };
+            let response = self.ask(&connection, &request, version).await?;
+            if response.error_code != ErrorCode::NONE {
+                return Err(ClientError::kafka(response.error_code, "Metadata"));
+            }
+            self.doubted.lock().retain(|address| **address == **connection.address());
+            let mut view = self.view.write();
+            *view = Arc::new(view.merged(&response, matches!(wanted, MetadataScope::All)));
+            self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+            Ok(view.clone())
+        })
+    }
+
+    /// Stores a partition's new leader from a response (KIP-951).
+    pub fn note_leader(
+        &self,
+        topic: &str,
+        partition: i32,
+        leader: NodeId,
+        epoch: LeaderEpoch,
+        endpoint: Option<BrokerView>,
+    ) {
+        let mut view = self.view.write();
+        if let Some(newer) = view.with_leader(topic, partition, leader, epoch, endpoint) {
+            *view = Arc::new(newer);
+        }
+    }
+
+    /// Returns a topic, from the known metadata or else from the cluster, with retries until `within` is over.
+    ///
+    /// # Errors
+    /// The topic's error, if it is not retriable; after the timeout, the error of the last attempt.
+    pub async fn topic(&self, name: &Arc<str>, create: bool, within: Duration) -> Result<Arc<TopicView>> {
+        self.topic_soon(name, create, within, within).await
+    }
+
+    /// Like [`Network::topic`], but gives up after `missing` if the cluster says that the topic does not exist.
+    ///
+    /// # Errors
+    /// The errors of [`Network::topic`].
+    pub fn topic_soon<'a>(
+        &'a self,
+        name: &'a Arc<str>,
+        create: bool,
+        within: Duration,
+        missing: Duration,
+    ) -> BoxFuture<'a, Result<Arc<TopicView>>> {
+        Box::pin(async move {
+            if let Some(topic) = self.view().topics.get(name) {
+                return Ok(topic.clone());
+            }
+            let what = format!("topic {name}");
+            let clock = &self.connector.clock;
+            let began = clock.monotonic();
+            let mut failures = 0;
+            loop {
+                let left = (began + within).saturating_sub(clock.monotonic());
+                let result = tokio::select! {
+                    result = self.refresh(MetadataScope::Topics(std::slice::from_ref(name)), create) => result,
+                    () = clock.sleep(left) => {
+                        return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
+                    }
+                };
+                let error = match result {
+                    Ok(view) => match (view.topics.get(name), view.errors.get(name)) {
+                        (Some(topic), None) => {
+                            self.troubles.passed(&what);
+                            return Ok(topic.clone());
+                        }
+                        (_, Some(code)) => {
+                            ClientError::with_message(*code, what.as_str(), self.lacks(*code).as_deref())
+                        }
+                        (None, None) => ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what.as_str()),
+                    },
+                    Err(error) => error,
+                };
+                failures += 1;
+                let rest = self.config.retry.after(failures);
+                let until = began + if error.is_missing_topic() { missing.min(within) } else { within };
+                if !error.retriable() || clock.monotonic() + rest >= until {
+                    return Err(error);
+                }
+                // Connection failures are logged separately.
+                if error.code().is_some() {
+                    self.note_trouble(&what, &error);
+                }
+                clock.sleep(rest).await;
+            }
+        })
+    }
+
+    /// Returns the coordinator of a group, from the cache or else from the cluster.
+    ///
+    /// # Errors
+    /// [`ErrorCode::COORDINATOR_NOT_AVAILABLE`] and others, which the caller retries if they are retriable.
+    pub fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<NodeId>> {
+        Box::pin(async move {
+            if let Some(node) = self.coordinators.lock().get(group) {
+                return Ok(*node);
+            }
+            let connection = self.any().await?;
+            let version = connection.version(ApiKey::FindCoordinator)?;
+            let request = if version >= 4 {
+                FindCoordinatorRequest { coordinator_keys: vec![group.into()], ..Default::default() }
+            } else {
+                FindCoordinatorRequest { key: group.into(), ..Default::default() }
+            };
+            let response = self.ask(&connection, &request, version).await?;
+            let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
+                Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
+                None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
+            };
+            if code != ErrorCode::NONE {
+                return Err(ClientError::with_message(
+                    code,
+                    format!("coordinator of group {group}"),
+                    message.as_deref(),
+                ));
+            }
+            let mut view = self.view.write();
+            if !view.brokers.contains_key(&node)
+                && let Ok(port) = u16::try_from(port)
+            {
+                let mut newer = ClusterView::clone(&view);
+                newer.brokers.insert(node, BrokerView { id: node, host: host.to_string(), port, rack: None });
+                *view = Arc::new(newer);
+            }
+            drop(view);
+            self.coordinators.lock().insert(group.to_owned(), node);
+            Ok(node)
+        })
+    }
+
+    /// Requests the coordinator of a transactional id.
+    ///
+    /// # Errors
+    /// The errors of [`Network::coordinator`].
+    pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
+        Box::pin(async move {
+            let connection = self.any().await?;
+            let version = connection.version(ApiKey::FindCoordinator)?;
+            let request = match version {
+                4.. => FindCoordinatorRequest { coordinator_keys: vec![id.into()], ..Default::default() },
+                _ => FindCoordinatorRequest { key: id.into(), ..Default::default() },
+            };
+            let request = FindCoordinatorRequest { key_type: TRANSACTIONAL_ID, ..request };
+            let response = connection.call_at(&request, version, self.config.request_timeout).await?;
+            let (code, message, node) = match response.coordinators.into_iter().next() {
+                Some(found) => (found.error_code, found.error_message, found.node_id),
+                None => (response.error_code, response.error_message, response.node_id),
+            };
+            if code != ErrorCode::NONE {
+                let context = format!("coordinator of transactional.id {id}");
+                return Err(ClientError::with_message(code, context, message.as_deref()));
+            }
+            Ok(node)
+        })
+    }
+
+    /// Removes a group's coordinator from the cache: it has moved, or is down, or is cut off and does not know that it
+    /// has moved.
+    pub fn forget_coordinator(&self, group: &str) {
+        let forgotten = self.coordinators.lock().remove(group);
+        forgotten.into_iter().for_each(|node| self.doubt(node));
+    }
+
+    /// Closes all connections.
+    pub fn close(&self) {
+        for slot in self.slots.lock().values() {
+            if let Some(connection) = slot.ready.write().take() {
+                connection.close("the client was closed");
+            }
+        }
+    }
+}
+
+impl Slot {
+    fn open(&self) -> Option<Arc<Connection>> {
+        self.ready.read().clone().filter(|connection| !connection.is_closed())
+    }
+}

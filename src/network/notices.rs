@@ -1,0 +1,85 @@
+//! The clients' warnings as sentences, for programs that do not use `tracing`: the command line writes them to stderr,
+//! and the Python package passes them to `logging`.
+
+use std::fmt::{self, Write};
+
+use strandline_common::log_levels::logger_of;
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+/// Passes every warning of the clients to a function, on the thread that logs it: the function must not block.
+#[derive(Debug)]
+pub struct Notices(pub fn(String));
+
+impl Notices {
+    /// Passes the clients' warnings to `show` from now on, unless the process already has a `tracing` subscriber.
+    pub fn show(show: fn(String)) {
+        let _ = tracing::subscriber::set_global_default(Notices(show));
+    }
+}
+
+impl Subscriber for Notices {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() <= Level::WARN && logger_of(metadata.target()).starts_with("strandline::client")
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::WARN)
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let mut sentence = Sentence::default();
+        event.record(&mut sentence);
+        (self.0)(sentence.message + &sentence.fields);
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}
+
+/// The message, followed by the other fields.
+#[derive(Default)]
+struct Sentence {
+    message: String,
+    fields: String,
+}
+
+impl Visit for Sentence {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let _ = match field.name() {
+            "message" => write!(self.message, "{value:?}"),
+            "error" => write!(self.fields, ": {value:?}"),
+            name => write!(self.fields, ", {name} {value:?}"),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use super::*;
+
+    static SHOWN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+    #[test]
+    fn only_warnings_are_shown_with_their_fields() {
+        let notices = Notices(|sentence| SHOWN.lock().unwrap().push(sentence));
+        tracing::subscriber::with_default(notices, || {
+            tracing::debug!("a detail");
+            tracing::warn!(group = "g", error = %"refused", "no commit");
+        });
+        assert_eq!(*SHOWN.lock().unwrap(), ["no commit, group \"g\": refused"]);
+    }
+}

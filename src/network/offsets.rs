@@ -1,0 +1,608 @@
+//! Offsets from the cluster: offsets of partitions by time, and committed offsets of groups.
+//!
+//! Each call sends requests to all responsible brokers at once, and retries until its timeout, because metadata may be
+//! stale, and a coordinator may have moved.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_connection::{ClientError, Result};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
+};
+use strandline_protocol::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, OffsetFetchResponse,
+};
+use strandline_protocol::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
+
+use super::network::{MetadataScope, Network, Purpose};
+use super::trouble::{self, EARLY, MISSING};
+
+/// Requests the offset after the last record.
+pub const LATEST: Timestamp = -1;
+/// Requests the offset of the first available record.
+pub const EARLIEST: Timestamp = -2;
+/// Requests the record with the largest timestamp.
+pub const MAX_TIMESTAMP: Timestamp = -3;
+/// Requests the first offset on the leader's disk. Earlier records are in an object store.
+pub const EARLIEST_LOCAL: Timestamp = -4;
+/// Requests the last offset in an object store.
+pub const LATEST_TIERED: Timestamp = -5;
+/// Requests the first offset that is not in an object store yet.
+pub const EARLIEST_PENDING_UPLOAD: Timestamp = -6;
+
+/// Later versions commit and fetch offsets by topic id instead of by name; this one is sufficient.
+const COMMIT_BY_NAME: i16 = 9;
+/// The first version of OffsetFetch that can wait for open transactions.
+const STABLE: i16 = 7;
+
+/// The result of a lookup by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ListedOffset {
+    /// The offset; -1 if no record is that new.
+    pub offset: Offset,
+    /// The record's timestamp; -1 for the start and end of the log.
+    pub timestamp: Timestamp,
+    /// The epoch of the leader that wrote it; -1 if the broker did not return it.
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// A committed offset of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommittedOffset {
+    /// The next offset to read.
+    pub offset: Offset,
+    /// The epoch of the leader that wrote the record before it; -1 if it is not known.
+    pub leader_epoch: LeaderEpoch,
+    /// The committer's metadata.
+    pub metadata: String,
+}
+
+impl CommittedOffset {
+    /// Creates a committed offset without metadata.
+    pub fn new(offset: Offset) -> CommittedOffset {
+        CommittedOffset { offset, leader_epoch: -1, metadata: String::new() }
+    }
+}
+
+/// The identity of a commit: a member of a group, or a client outside the membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committer {
+    /// The group.
+    pub group: String,
+    /// Its generation; -1 without a membership.
+    pub generation: i32,
+    /// The member's id; empty without a membership.
+    pub member_id: String,
+    /// `group.instance.id`
+    pub instance_id: Option<String>,
+}
+
+impl Committer {
+    /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
+    pub fn anyone(group: impl Into<String>) -> Committer {
+        Committer { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
+    }
+}
+
+/// Retries `attempt` until it succeeds, fails with an error that is not retriable, or `within` is over. Logs early why
+/// it fails.
+pub async fn retrying<T, F>(network: &Network, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let began = network.connector().clock.monotonic();
+    let mut attempts = Attempts { network, within, began, failures: 0, logged: false, last: None };
+    loop {
+        let error = tokio::select! {
+            result = attempt() => match result {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            },
+            () = attempts.late() => return Err(attempts.timed_out()),
+        };
+        attempts.failed(error).await?;
+    }
+}
+
+/// The attempts of a call so far. This part of [`retrying`] is not compiled for each call.
+struct Attempts<'a> {
+    network: &'a Network,
+    within: Duration,
+    began: Duration,
+    failures: u32,
+    logged: bool,
+    last: Option<ClientError>,
+}
+
+impl Attempts<'_> {
+    fn left(&self) -> Duration {
+        let deadline = self.network.deadline(self.began, self.within);
+        deadline.saturating_sub(self.network.connector().clock.monotonic())
+    }
+
+    /// Returns when the time is over.
+    async fn late(&self) {
+        let clock = &self.network.connector().clock;
+        clock.sleep(self.left()).await;
+        while !self.left().is_zero() {
+            clock.sleep(self.left()).await;
+        }
+    }
+
+    fn timed_out(&mut self) -> ClientError {
+        let cause = self.last.take().or_else(|| self.network.trouble());
+        ClientError::timeout("the call", self.within).because(cause)
+    }
+
+    /// Waits until the next attempt.
+    ///
+    /// # Errors
+    /// This error, if there is none.
+    async fn failed(&mut self, error: ClientError) -> Result<()> {
+        self.failures += 1;
+        let clock = &self.network.connector().clock;
+        let rest = self.network.config().retry.after(self.failures);
+        if !error.retriable() || rest >= self.left() {
+            return Err(error);
+        }
+        // Connection failures are logged separately.
+        if !self.logged && error.code().is_some() && clock.monotonic() - self.began >= EARLY {
+            trouble::warn(&error);
+            self.logged = true;
+        }
+        self.last = Some(error);
+        clock.sleep(rest).await;
+        Ok(())
+    }
+}
+
+/// Looks up an offset for each partition: [`LATEST`], [`EARLIEST`], [`MAX_TIMESTAMP`], or the first record that is not
+/// older than a time in milliseconds.
+///
+/// # Errors
+/// The error of the first partition whose lookup failed for `within`. A topic that does not exist is reported soon.
+pub fn list_offsets<'a>(
+    network: &'a Network,
+    wanted: &'a HashMap<TopicPartition, Timestamp>,
+    read_committed: bool,
+    within: Duration,
+) -> BoxFuture<'a, Result<HashMap<TopicPartition, ListedOffset>>> {
+    Box::pin(async move {
+        let topics: Vec<Arc<str>> = {
+            let names: BTreeSet<&str> = wanted.keys().map(|p| p.topic.as_str()).collect();
+            names.into_iter().map(Arc::from).collect()
+        };
+        let found = parking_lot::Mutex::new(HashMap::new());
+        let clock = &network.connector().clock;
+        let missing_until = clock.monotonic() + MISSING;
+        let mut first = true;
+        retrying(network, within, || {
+            let known =
+                std::mem::take(&mut first) && topics.iter().all(|topic| network.view().topics.contains_key(topic));
+            let (found, topics) = (&found, &topics);
+            async move {
+                if !known {
+                    network.refresh(MetadataScope::Topics(topics), false).await?;
+                }
+                match list_offsets_once(network, wanted, read_committed, found).await {
+                    Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
+                    result => result.map(Ok),
+                }
+            }
+        })
+        .await??;
+        Ok(found.into_inner())
+    })
+}
+
+/// Returns the first offset on the disk of a partition's leader. Earlier records are in an object store.
+///
+/// # Errors
+/// Those of [`list_offsets`].
+pub fn local_start<'a>(
+    network: &'a Network,
+    partition: &'a TopicPartition,
+    within: Duration,
+) -> BoxFuture<'a, Result<Offset>> {
+    Box::pin(async move {
+        match list_offsets(network, &HashMap::from([(partition.clone(), EARLIEST_LOCAL)]), false, within).await {
+            Ok(found) => Ok(found.get(partition).map_or(0, |found| found.offset)),
+            // Brokers of this age have everything on their disks.
+            Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
+            Err(error) => Err(error),
+        }
+    })
+}
+
+/// Returns the offset after the last record that the leader of a partition has from the leader epochs up to `epoch`; `None`
+/// if it has none. A reader whose last record is from `epoch` has lost records if it has read further.
+///
+/// # Errors
+/// The error of the last attempt within `within`.
+pub fn epoch_end<'a>(
+    network: &'a Network,
+    partition: &'a TopicPartition,
+    epoch: LeaderEpoch,
+    within: Duration,
+) -> BoxFuture<'a, Result<Option<Offset>>> {
+    Box::pin(async move {
+        let topics = [Arc::from(partition.topic.as_str())];
+        retrying(network, within, || async {
+            network.refresh(MetadataScope::Topics(&topics), false).await?;
+            let what = || format!("the end of leader epoch {epoch} in {partition}");
+            let leader = network.view().leader_or_error(partition);
+            let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, what()))?;
+            let connection = network.connection(leader).await?;
+            let version = connection.version(ApiKey::OffsetForLeaderEpoch)?;
+            let wanted =
+                OffsetForLeaderPartition { partition: partition.partition, current_leader_epoch, leader_epoch: epoch };
+            let topic = OffsetForLeaderTopic { topic: partition.topic.as_str().into(), partitions: vec![wanted] };
+            let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: vec![topic] };
+            let response = connection.call_at(&request, version, network.config().request_timeout).await?;
+            match response.topics.into_iter().flat_map(|topic| topic.partitions).next() {
+                Some(found) if found.error_code != ErrorCode::NONE => Err(ClientError::kafka(found.error_code, what())),
+                found => Ok(found.filter(|found| found.leader_epoch >= 0).map(|found| found.end_offset)),
+            }
+        })
+        .await
+    })
+}
+
+async fn list_offsets_once(
+    network: &Network,
+    wanted: &HashMap<TopicPartition, Timestamp>,
+    read_committed: bool,
+    found: &parking_lot::Mutex<HashMap<TopicPartition, ListedOffset>>,
+) -> Result<()> {
+    let missing: Vec<_> = {
+        let found = found.lock();
+        let missing = wanted.iter().filter(|(partition, _)| !found.contains_key(partition));
+        missing.map(|(partition, timestamp)| (partition.clone(), *timestamp)).collect()
+    };
+    let mut failure = None;
+    list_offsets_each(network, &missing, read_committed, |results| {
+        for (partition, result) in results {
+            match result {
+                Ok(listed) => drop(found.lock().insert(partition, listed)),
+                Err(error) => failure = Some(error),
+            }
+        }
+    })
+    .await;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Looks up the offset of each partition once, and passes on the results of each leader as they arrive: a partition
+/// without a leader, or whose leader does not answer, does not delay the others.
+pub fn list_offsets_each<'a>(
+    network: &'a Network,
+    wanted: &'a [(TopicPartition, Timestamp)],
+    read_committed: bool,
+    mut answered: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let view = network.view();
+        let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = HashMap::new();
+        let mut leaderless = Vec::new();
+        for (partition, timestamp) in wanted {
+            let (leader, epoch) = match view.leader_or_error(partition) {
+                Ok(leader) => leader,
+                Err(code) => {
+                    let error = ClientError::kafka(code, format!("offsets of {partition}"));
+                    leaderless.push((partition.clone(), Err(error)));
+                    continue;
+                }
+            };
+            let partitions = requests.entry(leader).or_default().entry(&partition.topic).or_default();
+            partitions.push(ListOffsetsPartition {
+                partition_index: partition.partition,
+                current_leader_epoch: epoch,
+                timestamp: *timestamp,
+            });
+        }
+        answered(leaderless);
+        let calls = requests.into_iter().map(|(leader, topics)| async move {
+            let names: Vec<_> = topics
+                .iter()
+                .flat_map(|(name, requested)| {
+                    requested.iter().map(|requested| TopicPartition::new(*name, requested.partition_index))
+                })
+                .collect();
+            let topics =
+                topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name: name.into(), partitions });
+            let topics = topics.collect();
+            let result = async {
+                let connection = network.connection(leader).await?;
+                let version = connection.version(ApiKey::ListOffsets)?;
+                let isolation_level = i8::from(read_committed && version >= 2);
+                let timeout_ms = network.config().request_timeout.as_millis() as i32;
+                let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };
+                connection.call_at(&request, version, network.config().request_timeout).await
+            };
+            (names, result.await)
+        });
+        let mut calls: FuturesUnordered<_> = calls.collect();
+        while let Some((names, result)) = calls.next().await {
+            let response = match result {
+                Ok(response) => response,
+                Err(error) => {
+                    answered(names.into_iter().map(|name| (name, Err(error.clone()))).collect());
+                    continue;
+                }
+            };
+            let mut results = Vec::with_capacity(names.len());
+            for topic in response.topics {
+                for answer in topic.partitions {
+                    let partition = TopicPartition::new(topic.name.to_string(), answer.partition_index);
+                    let result = match answer.error_code {
+                        ErrorCode::NONE => Ok(ListedOffset {
+                            offset: answer.offset,
+                            timestamp: answer.timestamp,
+                            leader_epoch: answer.leader_epoch,
+                        }),
+                        code => Err(ClientError::kafka(code, format!("offsets of {partition}"))),
+                    };
+                    results.push((partition, result));
+                }
+            }
+            answered(results);
+        }
+    })
+}
+
+/// Returns the committed offsets of a group, for these partitions or for all. With `stable` it waits for offsets that
+/// an open transaction is about to commit, so that no record of it is read twice.
+///
+/// # Errors
+/// The error of the group, or of the first partition.
+pub fn committed<'a>(
+    network: &'a Network,
+    group: &'a str,
+    partitions: Option<&'a [TopicPartition]>,
+    stable: bool,
+    within: Duration,
+) -> BoxFuture<'a, Result<HashMap<TopicPartition, CommittedOffset>>> {
+    Box::pin(async move { retrying(network, within, || committed_once(network, group, partitions, stable)).await })
+}
+
+async fn committed_once(
+    network: &Network,
+    group: &str,
+    partitions: Option<&[TopicPartition]>,
+    stable: bool,
+) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+    let coordinator = network.coordinator(group).await?;
+    let connection =
+        network.connection_for(coordinator, Purpose::Group).await.inspect_err(|_| network.forget_coordinator(group))?;
+    let version = connection.version_up_to(ApiKey::OffsetFetch, COMMIT_BY_NAME)?;
+    let request = committed_request(group, partitions, stable, version);
+    let response = connection
+        .call_at(&request, version, network.config().request_timeout)
+        .await
+        .inspect_err(|_| network.forget_coordinator(group))?;
+    read_committed(group, response).inspect_err(|error| forget_if_moved(network, group, error))
+}
+
+/// Returns the request for the committed offsets of a group, for these partitions or for all.
+pub fn committed_request(
+    group: &str,
+    partitions: Option<&[TopicPartition]>,
+    stable: bool,
+    version: i16,
+) -> OffsetFetchRequest {
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for partition in partitions.unwrap_or_default() {
+        topics.entry(&partition.topic).or_default().push(partition.partition);
+    }
+    if version >= 8 {
+        let topics = topics.into_iter().map(|(name, partition_indexes)| OffsetFetchRequestTopics {
+            name: name.into(),
+            partition_indexes,
+            ..Default::default()
+        });
+        let topics = partitions.is_some().then(|| topics.collect());
+        let group = OffsetFetchRequestGroup { group_id: group.into(), topics, ..Default::default() };
+        OffsetFetchRequest { groups: vec![group], require_stable: stable, ..Default::default() }
+    } else {
+        let topics = topics
+            .into_iter()
+            .map(|(name, partition_indexes)| OffsetFetchRequestTopic { name: name.into(), partition_indexes });
+        let topics = partitions.is_some().then(|| topics.collect());
+        OffsetFetchRequest {
+            group_id: group.into(),
+            topics,
+            require_stable: stable && version >= STABLE,
+            ..Default::default()
+        }
+    }
+}
+
+/// Returns the committed offsets in a response.
+///
+/// # Errors
+/// The error of the group, or of the first partition.
+pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+    let mut code = response.error_code;
+    let mut answers: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
+    for topic in response.topics {
+        for p in topic.partitions {
+            let name = topic.name.clone();
+            let epoch = p.committed_leader_epoch;
+            answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+        }
+    }
+    for group in response.groups {
+        code = group.error_code;
+        for topic in group.topics {
+            for p in topic.partitions {
+                let name = topic.name.clone();
+                let epoch = p.committed_leader_epoch;
+                answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+            }
+        }
+    }
+    check(code, || format!("offsets of group {group}"))?;
+    let mut found = HashMap::new();
+    for (topic, partition, offset, leader_epoch, metadata, code) in answers {
+        let partition = TopicPartition::new(topic.to_string(), partition);
+        check(code, || format!("offset of group {group} in {partition}"))?;
+        if offset >= 0 {
+            let metadata = metadata.map(String::from).unwrap_or_default();
+            found.insert(partition, CommittedOffset { offset, leader_epoch, metadata });
+        }
+    }
+    Ok(found)
+}
+
+/// Commits offsets, without retries.
+///
+/// # Errors
+/// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
+/// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
+pub fn commit_once<'a>(
+    network: &'a Network,
+    committer: &'a Committer,
+    offsets: &'a HashMap<TopicPartition, CommittedOffset>,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let group = committer.group.as_str();
+        let coordinator = network.coordinator(group).await?;
+        let connection = network
+            .connection_for(coordinator, Purpose::Group)
+            .await
+            .inspect_err(|_| network.forget_coordinator(group))?;
+        let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME)?;
+        let request = commit_request(committer, offsets, version);
+        let response = connection
+            .call_at(&request, version, network.config().request_timeout)
+            .await
+            .inspect_err(|_| network.forget_coordinator(group))?;
+        check_committed(group, &response).inspect_err(|error| forget_if_moved(network, group, error))
+    })
+}
+
+/// Returns the request to commit offsets.
+pub fn commit_request(
+    committer: &Committer,
+    offsets: &HashMap<TopicPartition, CommittedOffset>,
+    version: i16,
+) -> OffsetCommitRequest {
+    let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
+    for (partition, committed) in offsets {
+        topics.entry(&partition.topic).or_default().push(OffsetCommitRequestPartition {
+            partition_index: partition.partition,
+            committed_offset: committed.offset,
+            committed_leader_epoch: committed.leader_epoch,
+            committed_metadata: Some(committed.metadata.as_str().into()),
+        });
+    }
+    let topics = topics.into_iter().map(|(name, partitions)| OffsetCommitRequestTopic {
+        name: name.into(),
+        partitions,
+        ..Default::default()
+    });
+    OffsetCommitRequest {
+        group_id: committer.group.as_str().into(),
+        generation_id_or_member_epoch: committer.generation,
+        member_id: committer.member_id.as_str().into(),
+        group_instance_id: committer.instance_id.as_deref().filter(|_| version >= 7).map(Str::from),
+        topics: topics.collect(),
+        ..Default::default()
+    }
+}
+
+/// Returns the error of the first partition that was not committed.
+///
+/// # Errors
+/// That error.
+pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
+    for topic in &response.topics {
+        for answer in &topic.partitions {
+            let (name, index) = (&topic.name, answer.partition_index);
+            check(answer.error_code, || format!("commit of group {group} in {name}-{index}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Commits offsets, with retries until `within` is over. Offsets of a deleted topic fail at once.
+///
+/// # Errors
+/// The errors of [`commit_once`].
+pub fn commit<'a>(
+    network: &'a Network,
+    committer: &'a Committer,
+    offsets: &'a HashMap<TopicPartition, CommittedOffset>,
+    within: Duration,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let topics: Vec<Arc<str>> = {
+            let names: BTreeSet<&str> = offsets.keys().map(|partition| partition.topic.as_str()).collect();
+            names.into_iter().map(Arc::from).collect()
+        };
+        let attempt = || async {
+            let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
+            if error.is_missing_topic() {
+                // The coordinator may not know a new topic yet, so the metadata decides.
+                let view = network.refresh(MetadataScope::Topics(&topics), false).await?;
+                if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
+                    return Ok(Err(error));
+                }
+            }
+            Err(error)
+        };
+        retrying(network, within, attempt).await?
+    })
+}
+
+/// Adds to the error of a member's commit why the coordinator refused it, and what to do.
+pub fn explained(error: ClientError) -> ClientError {
+    let advice = match error.code() {
+        Some(
+            ErrorCode::UNKNOWN_MEMBER_ID
+            | ErrorCode::ILLEGAL_GENERATION
+            | ErrorCode::STALE_MEMBER_EPOCH
+            | ErrorCode::FENCED_MEMBER_EPOCH
+            | ErrorCode::GROUP_ID_NOT_FOUND,
+        ) => {
+            "the group has rebalanced without this consumer, and other members may read its records again. This happens if \
+             it is not polled for max.poll.interval.ms: poll more often, with a lower max.poll.records, or raise it"
+        }
+        Some(ErrorCode::REBALANCE_IN_PROGRESS) => "poll, so that the rebalance can end, and then commit again",
+        _ => return error,
+    };
+    match error {
+        ClientError::Kafka { code, context, message: None } => {
+            ClientError::Kafka { code, context, message: Some(advice.into()) }
+        }
+        other => other,
+    }
+}
+
+/// Converts a coordinator's error code to an error, and removes the coordinator from the cache if the broker is not the
+/// coordinator.
+pub fn group_error(network: &Network, group: &str, code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+    check(code, context).inspect_err(|error| forget_if_moved(network, group, error))
+}
+
+fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+    if code == ErrorCode::NONE { Ok(()) } else { Err(ClientError::kafka(code, context())) }
+}
+
+fn forget_if_moved(network: &Network, group: &str, error: &ClientError) {
+    if matches!(error.code(), Some(ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE)) {
+        network.forget_coordinator(group);
+    }
+}

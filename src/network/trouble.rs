@@ -1,0 +1,95 @@
+//! The failures that keep a client from its cluster: they are logged early, and named in the final error.
+//!
+//! Clients retry for a minute or two, because most failures are temporary. A failure that lasts longer than `EARLY` is
+//! logged once, so that a misspelt topic or an unreachable address is visible within two seconds.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use strandline_connection::ClientError;
+
+/// How long a failure may last before it is logged.
+pub const EARLY: Duration = Duration::from_millis(500);
+/// How long after its last attempt a failure still explains a timeout.
+const RECENT: Duration = Duration::from_secs(15);
+
+/// How long to wait for a topic that does not exist if no other program is expected to create it. Brokers learn of a
+/// new topic at different times.
+pub const MISSING: Duration = Duration::from_secs(1);
+
+/// Logs a failure after which the client retries.
+pub fn warn(error: &ClientError) {
+    tracing::warn!("{}; trying again", error.to_string().trim_end_matches('.'));
+}
+
+/// The current failures, by subject: an address, a topic, a group.
+#[derive(Debug, Default)]
+pub struct Troubles(Mutex<HashMap<String, Trouble>>);
+
+#[derive(Debug)]
+struct Trouble {
+    /// The first and the last failure, on the monotonic clock.
+    since: Duration,
+    last: Duration,
+    error: ClientError,
+    logged: bool,
+}
+
+impl Troubles {
+    /// Notes that `what` failed `now`, on the monotonic clock. Logs the failure if it has lasted long enough.
+    pub fn failed(&self, what: &str, now: Duration, error: &ClientError) {
+        self.failed_since(what, now, now, error);
+    }
+
+    /// Like [`Troubles::failed`], for a failure that began earlier.
+    pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
+        let mut troubles = self.0.lock();
+        let fresh = || Trouble { since, last: now, error: error.clone(), logged: false };
+        let trouble = troubles.entry(what.to_owned()).or_insert_with(fresh);
+        (trouble.last, trouble.error) = (now, error.clone());
+        let log = !trouble.logged && now.saturating_sub(trouble.since.min(since)) >= EARLY;
+        trouble.logged |= log;
+        drop(troubles);
+        if log {
+            warn(error);
+        }
+    }
+
+    /// Notes that `what` works again.
+    pub fn passed(&self, what: &str) {
+        let mut troubles = self.0.lock();
+        if !troubles.is_empty() && troubles.remove(what).is_some_and(|trouble| trouble.logged) {
+            drop(troubles);
+            tracing::info!("{what} works again");
+        }
+    }
+
+    /// Returns the latest failure, if it is recent.
+    pub fn latest(&self, now: Duration) -> Option<ClientError> {
+        let troubles = self.0.lock();
+        let recent = troubles.values().filter(|trouble| now.saturating_sub(trouble.last) <= RECENT);
+        recent.max_by_key(|trouble| trouble.last).map(|trouble| trouble.error.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_failure_is_logged_once() {
+        let troubles = Troubles::default();
+        let error = ClientError::Closed("client");
+        let logged = |troubles: &Troubles| troubles.0.lock().get("a").map(|trouble| trouble.logged);
+        troubles.failed("a", Duration::from_secs(10), &error);
+        assert_eq!(logged(&troubles), Some(false));
+        troubles.failed("a", Duration::from_secs(11), &error);
+        assert_eq!(logged(&troubles), Some(true));
+        assert!(troubles.latest(Duration::from_secs(12)).is_some());
+        assert!(troubles.latest(Duration::from_secs(60)).is_none());
+        troubles.passed("a");
+        assert_eq!(logged(&troubles), None);
+    }
+}

@@ -1,0 +1,63 @@
+//! Names of other Kafka clients: using one raises an `AttributeError` that says what to write here.
+//!
+//! Classes that are used once for each record have properties for this, because `__getattr__` slows down every call.
+
+use pyo3::exceptions::PyAttributeError;
+use pyo3::prelude::*;
+
+use crate::consumer::Consumer;
+use crate::delivery::Delivery;
+use crate::message::Message;
+use crate::producer::Producer;
+
+/// Returns the error for a name that a class lacks; `python/strandline/_advice.py` has the texts.
+pub fn missing(py: Python<'_>, class: &str, name: &str) -> PyResult<()> {
+    let text: String = py.import("strandline._advice")?.call_method1("missing", (class, name))?.extract()?;
+    Err(PyAttributeError::new_err(text))
+}
+
+#[pymethods]
+impl Producer {
+    /// Not available: confluent-kafka's `produce` is `send`.
+    #[getter]
+    fn produce(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "Producer", "produce")
+    }
+
+    /// Not available: records are sent in the background, without confluent-kafka's `poll`.
+    #[getter]
+    fn poll(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "Producer", "poll")
+    }
+
+    /// Not available: use `transaction`.
+    #[getter]
+    fn init_transactions(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "Producer", "init_transactions")
+    }
+}
+
+#[pymethods]
+impl Delivery {
+    /// Not available: kafka-python's `get` is `result`.
+    #[getter(get)]
+    fn instead_of_get(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "Delivery", "get")
+    }
+}
+
+#[pymethods]
+impl Message {
+    /// Not available: a consumer raises its errors.
+    #[getter]
+    fn error(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "Message", "error")
+    }
+}
+
+#[pymethods]
+impl Consumer {
+    fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        missing(py, "Consumer", name)
+    }
+}

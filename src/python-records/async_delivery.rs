@@ -1,0 +1,472 @@
+//! The result of a record that was sent from an event loop: a future with very little cost in asyncio.
+//!
+//! An [`AsyncDelivery`] is a future to asyncio: `gather`, `wait_for`, `shield` and tasks accept it because it has
+//! `_asyncio_future_blocking`. It is also a coroutine, for `create_task` (`asyncio.wait` accepts only tasks). Unlike
+//! asyncio's own future it is one small object that the garbage collector does not track, and its callbacks run without
+//! one loop handle each.
+//!
+//! Deliveries of one batch that are awaited in one loop share a [`Group`]. When the batch is done, the group is passed
+//! to the loop, which settles all its deliveries in one call.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyString};
+use strandline_client as client;
+use strandline_client::producer::record_queue::Taken;
+use strandline_client::producer::{Delivered, Delivery as Sent};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::awaitable::{Awaiting, Settle, running_loop};
+use strandline_python_runtime::convert::untracked;
+use strandline_python_runtime::coroutine::thrown;
+use strandline_python_runtime::{Home, errors};
+
+use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
+
+/// The result of a record that `AsyncProducer.send` accepted: `await` it for its `RecordMetadata`.
+///
+/// It is an asyncio future, bound to the event loop in which the record was sent: `asyncio.gather`, `wait_for` and
+/// `shield` accept it, and `create_task` makes a task of it (which `asyncio.wait` requires). Records of one batch are
+/// done together. Awaiting it is optional: the record is sent anyway, even if the wait is cancelled.
+///
+/// >>> import asyncio
+/// >>> from strandline import Cluster
+/// >>> async def main():
+/// ...     async with Cluster() as cluster, cluster.async_producer() as producer:
+/// ...         sent = [producer.send("flights", carrier) for carrier in ("UA", "AA", "B6")]
+/// ...         return [metadata.offset for metadata in await asyncio.gather(*sent)]
+/// >>> asyncio.run(main())
+/// [0, 1, 2]
+#[pyclass(frozen, module = "strandline")]
+pub struct AsyncDelivery {
+    event_loop: Py<PyAny>,
+    /// Unset while the record waits in its topic's line.
+    sent: Home<OnceLock<Sent>>,
+    state: Mutex<DeliveryState>,
+}
+
+#[derive(Default)]
+struct DeliveryState {
+    blocking: bool,
+    cancelled: Option<Option<Py<PyAny>>>,
+    /// Whether a group will settle this delivery.
+    joined: bool,
+    callbacks: Vec<Callback>,
+}
+
+struct Callback {
+    call: Py<PyAny>,
+    /// `None` if the context does not matter.
+    context: Option<Py<PyAny>>,
+}
+
+impl Callback {
+    /// Uses the current context, unless another is given. Copying the context for each delivery would cost more than
+    /// everything else, and the callbacks of asyncio's own functions (`gather`, `shield`) do not use it.
+    fn new(call: Py<PyAny>, context: Option<Py<PyAny>>, py: Python<'_>) -> PyResult<Callback> {
+        let context = match context {
+            None if is_asyncio(call.bind(py))? => None,
+            None => Some(copy_context(py)?),
+            context => context,
+        };
+        Ok(Callback { call, context })
+    }
+
+    fn run(&self, delivery: &Bound<'_, AsyncDelivery>) -> PyResult<Py<PyAny>> {
+        let py = delivery.py();
+        match &self.context {
+            None => self.call.call1(py, (delivery,)),
+            Some(context) => context.call_method1(py, intern!(py, "run"), (&self.call, delivery)),
+        }
+    }
+}
+
+/// Returns whether a function belongs to `asyncio.tasks`.
+fn is_asyncio(call: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let module = call.getattr_opt(intern!(call.py(), "__module__"))?;
+    Ok(module.is_some_and(|module| module.cast::<PyString>().is_ok_and(|name| name == "asyncio.tasks")))
+}
+
+impl AsyncDelivery {
+    /// Creates the delivery of a record. `sent` is `None` while the record waits in its topic's line.
+    #[inline]
+    pub fn new(event_loop: Py<PyAny>, sent: Option<Sent>) -> AsyncDelivery {
+        let sent = sent.map_or_else(OnceLock::new, OnceLock::from);
+        AsyncDelivery { event_loop, sent: Home::new("delivery", sent), state: Mutex::default() }
+    }
+
+    /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
+    pub(crate) fn taken(it: Py<AsyncDelivery>) -> Taken {
+        Box::new(move |delivery| {
+            let Ok(sent) = it.get().sent.get() else { return };
+            // Only the line sets it, once.
+            let _ = sent.set(delivery);
+            let mut state = it.get().state.lock();
+            if !state.callbacks.is_empty() && !std::mem::replace(&mut state.joined, true) {
+                drop(state);
+                join(it);
+            }
+        })
+    }
+
+    /// Returns the result of the record, if it is known.
+    #[inline]
+    fn known(&self) -> PyResult<Option<client::Result<Delivered>>> {
+        Ok(self.sent.get()?.get().and_then(Sent::result))
+    }
+
+    /// Returns the same as `known`, or `CancelledError` if the wait was cancelled.
+    fn ended(&self, py: Python<'_>) -> PyResult<Option<client::Result<Delivered>>> {
+        if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.known() }
+    }
+
+    fn invalid(py: Python<'_>) -> PyResult<PyErr> {
+        let class = py.import("asyncio")?.getattr("InvalidStateError")?;
+        Ok(PyErr::from_value(class.call1(("Result is not set.",))?))
+    }
+
+    fn call_soon(slf: &Bound<'_, Self>, callback: &Callback) -> PyResult<()> {
+        let py = slf.py();
+        let keywords = PyDict::new(py);
+        keywords.set_item(intern!(py, "context"), &callback.context)?;
+        let event_loop = slf.get().event_loop.bind(py);
+        event_loop.call_method(intern!(py, "call_soon"), (callback.call.bind(py), slf), Some(&keywords)).map(drop)
+    }
+
+    /// Takes the callbacks, so that no group settles them any more. They run, or are dropped, only after the lock is
+    /// released, because both can run Python code.
+    fn take_callbacks(&self) -> Vec<Callback> {
+        let mut state = self.state.lock();
+        state.joined = false;
+        std::mem::take(&mut state.callbacks)
+    }
+
+    /// Runs the callbacks in the event loop's thread.
+    fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let (py, this) = (slf.py(), slf.get());
+        if this.known()?.is_none() {
+            // It joined while its batch was being split, and its part is not done yet.
+            join(slf.clone().unbind());
+            return Ok(());
+        }
+        for callback in this.take_callbacks() {
+            if let Err(error) = callback.run(slf) {
+                let context = PyDict::new(py);
+                context.set_item("message", "Exception in callback of a delivery")?;
+                context.set_item("exception", error.into_value(py))?;
+                this.event_loop.call_method1(py, "call_exception_handler", (context,))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn copy_context(py: Python<'_>) -> PyResult<Py<PyAny>> {
+    static COPY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let copy = COPY
+        .get_or_try_init(py, || -> PyResult<_> { Ok(py.import("contextvars")?.getattr("copy_context")?.unbind()) })?;
+    copy.call0(py)
+}
+
+#[pymethods]
+impl AsyncDelivery {
+    /// Return the record's metadata, once it is known.
+    ///
+    /// Raises
+    /// ------
+    /// InvalidStateError
+    ///     If the result is not known yet.
+    /// CancelledError
+    ///     If the wait was cancelled.
+    /// KafkaError
+    ///     If the record was not written: the broker's error.
+    fn result(&self, py: Python<'_>) -> PyResult<Py<RecordMetadata>> {
+        match self.ended(py)? {
+            Some(result) => untracked(py, outcome(result)?),
+            None => Err(AsyncDelivery::invalid(py)?),
+        }
+    }
+
+    /// Return the exception if the record was not written, and `None` if it was.
+    ///
+    /// Raises
+    /// ------
+    /// InvalidStateError
+    ///     If the result is not known yet.
+    /// CancelledError
+    ///     If the wait was cancelled.
+    fn exception<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        match self.ended(py)? {
+            Some(Ok(_)) => Ok(None),
+            Some(Err(error)) => Ok(Some(errors::client(error).into_value(py).into_bound(py).into_any())),
+            None => Err(AsyncDelivery::invalid(py)?),
+        }
+    }
+
+    /// Return whether the result is known or the wait was cancelled.
+    fn done(&self) -> PyResult<bool> {
+        Ok(self.state.lock().cancelled.is_some() || self.sent.get()?.get().is_some_and(Sent::is_done))
+    }
+
+    /// Return whether the wait was cancelled.
+    fn cancelled(&self) -> bool {
+        self.state.lock().cancelled.is_some()
+    }
+
+    /// Cancel the wait for everything that awaits this delivery. The record is sent anyway.
+    ///
+    /// Parameters
+    /// ----------
+    /// msg : object, optional
+    ///     The argument of the `CancelledError`.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     `False` if the delivery is already done.
+    #[pyo3(signature = (msg=None))]
+    fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> PyResult<bool> {
+        let this = slf.get();
+        if this.done()? {
+            return Ok(false);
+        }
+        let callbacks = {
+            let mut state = this.state.lock();
+            state.cancelled = Some(msg);
+            std::mem::take(&mut state.callbacks)
+        };
+        callbacks.iter().try_for_each(|callback| AsyncDelivery::call_soon(slf, callback))?;
+        Ok(true)
+    }
+
+    /// Let the event loop call a function with this delivery once it is done.
+    ///
+    /// Parameters
+    /// ----------
+    /// fn : callable
+    /// context : contextvars.Context, optional
+    ///     The context in which it runs.
+    #[pyo3(signature = (r#fn, *, context=None))]
+    fn add_done_callback(slf: &Bound<'_, Self>, r#fn: Py<PyAny>, context: Option<Py<PyAny>>) -> PyResult<()> {
+        let (py, this) = (slf.py(), slf.get());
+        let callback = Callback::new(r#fn, context, py)?;
+        if this.cancelled() {
+            return AsyncDelivery::call_soon(slf, &callback);
+        }
+        // A delivery that is already done also joins a group, because a loop handle for each would cost more.
+        let sent = this.sent.get()?.get().is_some();
+        let mut state = this.state.lock();
+        state.callbacks.push(callback);
+        // A record that waits in line joins its batch when it gets one. Read `sent` again under the lock: the line sets
+        // it before it locks, so either this thread or the line sees the other's change.
+        let sent = sent || this.sent.get()?.get().is_some();
+        if sent && !std::mem::replace(&mut state.joined, true) {
+            drop(state);
+            join(slf.clone().unbind());
+        }
+        Ok(())
+    }
+
+    /// Remove a function from the callbacks.
+    ///
+    /// Parameters
+    /// ----------
+    /// fn : callable
+    ///
+    /// Returns
+    /// -------
+    /// int
+    ///     How often it was registered.
+    fn remove_done_callback(&self, r#fn: &Bound<'_, PyAny>) -> PyResult<usize> {
+        let py = r#fn.py();
+        // Comparing may run Python, so not under the lock.
+        let callbacks = std::mem::take(&mut self.state.lock().callbacks);
+        let (mut kept, before) = (Vec::with_capacity(callbacks.len()), callbacks.len());
+        for callback in callbacks {
+            if !callback.call.bind(py).eq(r#fn)? {
+                kept.push(callback);
+            }
+        }
+        let removed = before - kept.len();
+        self.state.lock().callbacks.splice(..0, kept);
+        Ok(removed)
+    }
+
+    /// Return the event loop of this delivery.
+    fn get_loop(&self, py: Python<'_>) -> Py<PyAny> {
+        self.event_loop.clone_ref(py)
+    }
+
+    /// `gather` calls this for the error that it raises when it is cancelled,
+    #[pyo3(name = "_make_cancelled_error")]
+    fn cancelled_error<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let class = py.import("asyncio")?.getattr("CancelledError")?;
+        match self.cancel_message(py) {
+            Some(message) => class.call1((message,)),
+            None => class.call0(),
+        }
+    }
+
+    /// and reads this for the error that it returns.
+    #[getter(_cancel_message)]
+    fn cancel_message(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+        let state = self.state.lock();
+        state.cancelled.as_ref().and_then(|message| message.as_ref().map(|message| message.clone_ref(py)))
+    }
+
+    #[getter(_asyncio_future_blocking)]
+    fn blocking(&self) -> bool {
+        self.state.lock().blocking
+    }
+
+    #[setter(_asyncio_future_blocking)]
+    fn set_blocking(&self, blocking: bool) {
+        self.state.lock().blocking = blocking;
+    }
+
+    fn __await__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__(slf: Py<Self>, py: Python<'_>) -> PyResult<Py<Self>> {
+        let this = slf.get();
+        match this.ended(py)? {
+            Some(result) => Err(pyo3::exceptions::PyStopIteration::new_err((untracked(py, outcome(result)?)?,))),
+            None => {
+                this.state.lock().blocking = true;
+                Ok(slf)
+            }
+        }
+    }
+
+    /// Part of the coroutine protocol: asyncio drives coroutines with it.
+    fn send(slf: Py<Self>, py: Python<'_>, _value: &Bound<'_, PyAny>) -> PyResult<Py<Self>> {
+        AsyncDelivery::__next__(slf, py)
+    }
+
+    /// Part of the coroutine protocol: raises the given exception.
+    #[pyo3(signature = (kind, value=None, _traceback=None))]
+    fn throw(
+        &self,
+        kind: &Bound<'_, PyAny>,
+        value: Option<&Bound<'_, PyAny>>,
+        _traceback: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Py<Self>> {
+        Err(thrown(kind, value)?)
+    }
+
+    /// Part of the coroutine protocol: does nothing.
+    fn close(&self) {}
+
+    /// Pickled as a `Delivery` once it is done, because another process has another event loop.
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Py<PyAny>,))> {
+        reduce(py, self.known()?)
+    }
+
+    fn __repr__(&self) -> PyResult<String> {
+        if self.cancelled() {
+            return Ok("<AsyncDelivery: cancelled>".to_owned());
+        }
+        Ok(match self.sent.get()?.get() {
+            None => "<AsyncDelivery: waits for room>".to_owned(),
+            Some(sent) => format!("<AsyncDelivery {}>", crate::delivery::shown(sent)),
+        })
+    }
+}
+
+/// Deliveries of one batch that are awaited in one event loop.
+struct Group {
+    first: Py<AsyncDelivery>,
+    others: Mutex<Vec<Py<AsyncDelivery>>>,
+    groups: &'static Groups,
+}
+
+/// The most recently joined groups: the next delivery usually belongs to one of them.
+#[derive(Default)]
+struct Groups(Mutex<Vec<Arc<Group>>>);
+
+const GROUPS_LIMIT: usize = 16;
+
+/// Settles `it`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
+/// the topic's line calls it too. While the interpreter exits it does nothing.
+fn join(it: Py<AsyncDelivery>) {
+    let (Ok(awaiting), Ok(groups)) = (runtime::local::<Awaiting>(), runtime::local::<Groups>()) else { return };
+    let Ok(sent) = it.get().sent.get() else { return };
+    let Some(sent) = sent.get() else { return };
+    let sent = sent.clone();
+    let mut recent = groups.0.lock();
+    let fits = |group: &&Arc<Group>| {
+        let first = group.first.get();
+        let same = |first: &Sent| first.same_batch(&sent);
+        first.event_loop.is(&it.get().event_loop) && first.sent.anywhere().get().is_some_and(same)
+    };
+    if let Some(group) = recent.iter().rev().find(fits) {
+        group.others.lock().push(it);
+        return;
+    }
+    let group = Arc::new(Group { first: it, others: Mutex::default(), groups });
+    let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
+    recent.push(group.clone());
+    drop(recent);
+    // This may run Python code, so not under the lock.
+    drop(oldest);
+    sent.on_batch_done(move || awaiting.ready(group));
+}
+
+impl Settle for Group {
+    fn event_loop(&self) -> &Py<PyAny> {
+        &self.first.get().event_loop
+    }
+
+    fn handed_over(&self) {
+        let mut gone = None;
+        let mut recent = self.groups.0.lock();
+        if let Some(at) = recent.iter().position(|known| std::ptr::eq(&**known, self)) {
+            gone = Some(recent.remove(at));
+        }
+        drop(recent);
+        drop(gone);
+    }
+
+    fn abandon(&self) {
+        let others = std::mem::take(&mut *self.others.lock());
+        for it in std::iter::once(&self.first).chain(&others) {
+            let callbacks = it.get().take_callbacks();
+            drop(callbacks);
+        }
+    }
+
+    fn settle(&self, py: Python<'_>) -> PyResult<()> {
+        let mut result = AsyncDelivery::settle(self.first.bind(py));
+        let others = std::mem::take(&mut *self.others.lock());
+        for it in others {
+            result = result.and(AsyncDelivery::settle(it.bind(py)));
+        }
+        result
+    }
+}
+
+#[pymethods]
+impl Delivery {
+    fn __await__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let event_loop = running_loop(py)?;
+        match &self.0 {
+            Progress::Sent(sent) => {
+                Ok(Bound::new(py, AsyncDelivery::new(event_loop.unbind(), Some(sent.get()?.clone())))?.into_any())
+            }
+            Progress::Known(known) => {
+                let future = event_loop.call_method0("create_future")?;
+                let failed = !known.bind(py).is_instance_of::<RecordMetadata>();
+                future.call_method1(if failed { "set_exception" } else { "set_result" }, (known,))?;
+                future.call_method0("__await__")
+            }
+        }
+    }
+}

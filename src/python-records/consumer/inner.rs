@@ -1,0 +1,448 @@
+//! The state behind `Consumer` and `AsyncConsumer`: the Rust client's consumer, and a buffer of fetched messages that
+//! Python has not received yet.
+//!
+//! The client's positions advance when it passes a batch to the buffer; Python's positions advance with each message.
+//! All calls that read a position, commit, pause or close use Python's positions, which the buffer knows for each
+//! partition. The buffer is filled only while it is empty, so the client's own commits cover only messages that Python
+//! has received.
+//!
+//! | | `Consumer` | `AsyncConsumer` |
+//! |---|---|---|
+//! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
+//! | topics without a group | partitions looked up at once | by the first task that waits: see [`Inner::resolve`] |
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use strandline_client::consumer::{Consumer as Reader, RebalanceEvent};
+use strandline_client::{self as client, ClientError};
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::{CommittedOffset, LATEST};
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Close, Closing, errors, types};
+use strandline_python_source::Source;
+use tokio::sync::{MutexGuard, Notify};
+
+use crate::message::{Message, MessageBatch};
+
+/// How long an iteration with an end waits before it checks again whether it has reached the end.
+const LOOK: Duration = Duration::from_millis(50);
+/// How long an iteration without an end waits at a time.
+pub(crate) const WAIT: Duration = Duration::from_secs(10);
+/// How long a call that does not wait for the broker waits for another task that closes or unsubscribes the consumer.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Messages that were fetched but not returned to Python yet.
+#[derive(Default)]
+pub(crate) struct Buffer {
+    batches: VecDeque<Arc<MessageBatch>>,
+    /// The index of the next message in the first batch.
+    next: usize,
+    /// Rebalances that were not passed to the callbacks yet.
+    pub(crate) events: VecDeque<RebalanceEvent>,
+    /// The partitions in which the program has set the position. `process` leaves out none of their messages.
+    pub(crate) sought: HashSet<TopicPartition>,
+}
+
+impl Buffer {
+    #[inline]
+    pub(crate) fn pop(&mut self) -> Option<Message> {
+        let batch = self.batches.front()?;
+        let message = Message::new(batch, self.next);
+        self.next += 1;
+        if self.next >= batch.len() {
+            self.next = 0;
+            self.batches.pop_front();
+        }
+        Some(message)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns, for each partition with messages in the buffer, the offset and epoch of the first message, and the
+    /// offset after the last.
+    pub(crate) fn places(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
+        let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
+        for (index, batch) in self.batches.iter().enumerate() {
+            let first = batch.offset(if index == 0 { self.next } else { 0 });
+            let committed = CommittedOffset { leader_epoch: batch.leader_epoch(), ..CommittedOffset::new(first) };
+            let place = places.entry(batch.partition()).or_insert((committed, 0));
+            place.1 = batch.next_offset();
+        }
+        places
+    }
+
+    /// Drops the messages of these partitions from the buffer.
+    pub(crate) fn forget(&mut self, partitions: &[TopicPartition]) {
+        if self.batches.front().is_some_and(|first| partitions.contains(&first.partition())) {
+            self.next = 0;
+        }
+        self.batches.retain(|batch| !partitions.contains(&batch.partition()));
+    }
+}
+
+/// The callbacks for rebalances.
+#[derive(Default)]
+pub(crate) struct Callbacks {
+    pub(crate) assign: Option<Py<PyAny>>,
+    pub(crate) revoke: Option<Py<PyAny>>,
+    pub(crate) lost: Option<Py<PyAny>>,
+}
+
+/// The state of both classes; see the module.
+pub(super) struct Inner {
+    pub(crate) reader: tokio::sync::Mutex<Reader>,
+    pub(crate) buffer: Mutex<Buffer>,
+    pub(crate) callbacks: Mutex<Arc<Callbacks>>,
+    pub(crate) stop_at_end: bool,
+    pub(crate) ends: Mutex<Ends>,
+    pub(crate) closed: AtomicBool,
+    pub(crate) closing: Notify,
+    pub(crate) api_timeout: Duration,
+    pub(crate) source: Arc<Source>,
+    /// Whether several tasks may use the consumer.
+    pub(crate) shared: bool,
+    /// Notified when a task needs the reader that a task waiting for messages holds.
+    pub(crate) wanted: Notify,
+    /// The number of such tasks.
+    pub(crate) claims: AtomicUsize,
+    /// Topics whose partitions still have to be looked up and assigned.
+    pub(crate) unresolved: Mutex<Vec<String>>,
+    /// The call of `process` that is running.
+    pub(crate) processing: tokio::sync::watch::Sender<Option<Arc<Processing>>>,
+}
+
+/// The offsets at which an iteration with an end stops.
+#[derive(Default)]
+pub(crate) struct Ends {
+    /// Whether the group has assigned its partitions.
+    pub(crate) shared: bool,
+    pub(crate) at: HashMap<TopicPartition, Offset>,
+}
+
+/// Why [`Inner::advance`] returned.
+pub(crate) enum Advanced {
+    /// There may be messages or rebalances, or the timeout expired.
+    Look,
+    /// All messages that existed when the iteration began have been returned.
+    AtEnd,
+}
+
+impl Inner {
+    pub(crate) fn check_open(&self) -> PyResult<()> {
+        if self.closed.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
+    }
+
+    /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may.
+    fn is_shared(&self) -> bool {
+        self.shared || self.processing.borrow().is_some()
+    }
+
+    /// Returns the client's consumer, for calls that do not wait for the broker.
+    pub(super) fn reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
+        self.check_open()?;
+        if let Ok(reader) = self.reader.try_lock() {
+            return Ok(reader);
+        }
+        // `close` sets `closed` before it takes the reader.
+        self.check_open()?;
+        if !self.is_shared() {
+            return Err(errors::client(busy()));
+        }
+        match runtime::wait_for(py, self.claim(), Some(PATIENCE))? {
+            Some(reader) => Ok(reader),
+            None => Err(errors::invalid(
+                "another task is closing or unsubscribing this consumer: await that task \
+                                         first",
+            )),
+        }
+    }
+
+    /// Returns the client's consumer, for calls that wait for the broker.
+    pub(crate) async fn acquire(&self) -> client::Result<MutexGuard<'_, Reader>> {
+        let reader = match self.reader.try_lock() {
+            Ok(reader) => reader,
+            // `close` sets `closed` before it takes the reader.
+            Err(_) if self.closed.load(Ordering::Acquire) => return Err(ClientError::Closed("consumer")),
+            Err(_) if !self.is_shared() => return Err(busy()),
+            Err(_) => self.claim().await,
+        };
+        if self.closed.load(Ordering::Acquire) { Err(ClientError::Closed("consumer")) } else { Ok(reader) }
+    }
+
+    /// Waits for the reader. A task that waits for messages releases it, and so does a task that is about to wait for
+    /// messages.
+    async fn claim(&self) -> MutexGuard<'_, Reader> {
+        let _claim = Claim::new(&self.claims);
+        let ask = async {
+            self.wanted.notify_one();
+            std::future::pending().await
+        };
+        tokio::select! {
+            // Queue for the lock before asking for it. Otherwise the task that releases the reader takes it again.
+            biased;
+            reader = self.reader.lock() => reader,
+            reader = ask => reader,
+        }
+    }
+
+    /// Like [`Inner::acquire`], and assigns the partitions first.
+    pub(crate) async fn acquire_resolved(&self) -> client::Result<MutexGuard<'_, Reader>> {
+        let mut reader = self.acquire().await?;
+        self.resolve(&mut reader).await?;
+        Ok(reader)
+    }
+
+    /// Assigns all partitions of the topics that were given without a group. If the future is dropped before it ends,
+    /// nothing has changed. Topics that do not exist are read once they are created, unless the iteration has an end.
+    pub(crate) async fn resolve(&self, reader: &mut Reader) -> client::Result<()> {
+        let topics = self.unresolved.lock().clone();
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let missing = reader.assign_topics(&topics).await?;
+        if self.stop_at_end
+            && let Some(topic) = missing.first()
+        {
+            let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            return Err(ClientError::with_message(code, format!("topic {topic}"), Some("there is no end to stop at")));
+        }
+        self.ends.lock().shared = true;
+        self.unresolved.lock().clear();
+        Ok(())
+    }
+
+    /// Fetches messages into the buffer, unless it has messages or rebalances already.
+    async fn fetch(&self, reader: &mut Reader, most: Option<usize>, timeout: Duration) -> client::Result<()> {
+        {
+            let buffer = self.buffer.lock();
+            if !buffer.is_empty() || !buffer.events.is_empty() {
+                return Ok(());
+            }
+        }
+        let polled = reader.poll(most, timeout).await?;
+        let registry = self.source.registry();
+        let read = |batch| Arc::new(MessageBatch::read(batch, registry.cloned()));
+        let batches: Vec<_> = polled.batches.iter().map(read).collect();
+        self.add_events(reader, polled.events);
+        self.buffer.lock().batches.extend(batches);
+        Ok(())
+    }
+
+    /// Takes part in the group without fetching messages.
+    pub(crate) async fn poll_events(self: Arc<Self>) -> client::Result<Advanced> {
+        let mut reader = self.acquire().await?;
+        if self.buffer.lock().events.is_empty() {
+            self.give_back(&mut reader, None);
+            let events = reader.poll_events()?;
+            self.add_events(&reader, events);
+        }
+        Ok(Advanced::Look)
+    }
+
+    fn add_events(&self, reader: &Reader, events: Vec<RebalanceEvent>) {
+        for event in &events {
+            // An iteration is not at its end while the partitions that it had may come back.
+            match event {
+                RebalanceEvent::Assigned(_) => self.ends.lock().shared = true,
+                RebalanceEvent::Revoked(_) if reader.config().follows_coordinator => {}
+                RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.ends.lock().shared = false,
+            }
+        }
+        self.buffer.lock().events.extend(events);
+    }
+
+    /// Waits until there is a message or a rebalance, or the timeout expires. With `to_end` it also checks, first and
+    /// then regularly, whether the iteration is at its end. Dropping the future loses no message and releases the
+    /// reader.
+    pub(super) async fn advance(
+        self: Arc<Self>,
+        most: Option<usize>,
+        timeout: Duration,
+        to_end: bool,
+    ) -> client::Result<Advanced> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let closing = self.closing.notified();
+            // Tasks that wait for messages do not ask each other to release the reader.
+            let mut reader = if self.is_shared() { self.reader.lock().await } else { self.acquire().await? };
+            if self.closed.load(Ordering::Acquire) {
+                return Ok(Advanced::Look);
+            }
+            if self.claims.load(Ordering::Acquire) > 0 {
+                drop(reader);
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            let work = async {
+                self.resolve(&mut reader).await?;
+                if to_end && self.is_empty() && self.at_end(&mut reader).await? {
+                    return Ok(Advanced::AtEnd);
+                }
+                self.fetch(&mut reader, most, if to_end { LOOK } else { left }).await?;
+                Ok(Advanced::Look)
+            };
+            tokio::select! {
+                done = work => return done,
+                () = closing => return Ok(Advanced::Look),
+                () = self.wanted.notified(), if self.is_shared() => {}
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        let buffer = self.buffer.lock();
+        buffer.is_empty() && buffer.events.is_empty()
+    }
+
+    /// Returns whether all messages that existed when the iteration began have been returned.
+    async fn at_end(&self, reader: &mut Reader) -> client::Result<bool> {
+        if !self.ends.lock().shared {
+            return Ok(false);
+        }
+        let partitions = reader.assignment();
+        let new: HashMap<_, _> = {
+            let ends = self.ends.lock();
+            partitions.iter().filter(|name| !ends.at.contains_key(name)).map(|name| (name.clone(), LATEST)).collect()
+        };
+        if !new.is_empty() {
+            let found = reader.list_offsets(&new).await?;
+            self.ends.lock().at.extend(found.into_iter().map(|(name, listed)| (name, listed.offset)));
+        }
+        for name in &partitions {
+            let end = self.ends.lock().at.get(name).copied().unwrap_or(0);
+            if reader.position(name, self.api_timeout).await? < end {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns Python's position in a partition; waits until it is known.
+    pub(crate) async fn position(&self, name: &TopicPartition) -> client::Result<Offset> {
+        let deadline = Instant::now() + self.api_timeout;
+        loop {
+            let mut reader = self.acquire_resolved().await?;
+            if let Some((place, _)) = self.buffer.lock().places().get(name) {
+                return Ok(place.offset);
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            tokio::select! {
+                found = reader.position(name, left) => return found,
+                () = self.wanted.notified(), if self.is_shared() => {}
+            }
+        }
+    }
+
+    /// Returns the positions after all messages that Python has received.
+    pub(crate) fn handed_out(&self, reader: &Reader) -> HashMap<TopicPartition, CommittedOffset> {
+        let mut all = reader.positions();
+        for (name, (place, _)) in self.buffer.lock().places() {
+            all.entry(name).and_modify(|position| *position = place);
+        }
+        all
+    }
+
+    /// Sets the client's positions to Python's, and drops the messages of these partitions (of all, if `None`) from the
+    /// buffer.
+    pub(crate) fn give_back(&self, reader: &mut Reader, partitions: Option<&[TopicPartition]>) {
+        let mut buffer = self.buffer.lock();
+        for (name, (place, _)) in buffer.places() {
+            if partitions.is_none_or(|these| these.contains(&name)) {
+                // A partition that is no longer assigned belongs to another member.
+                let _ = reader.seek(&name, place.offset);
+                buffer.forget(std::slice::from_ref(&name));
+            }
+        }
+    }
+
+    /// Calls the callbacks for rebalances, each once, until one returns an awaitable. No lock is held while Python
+    /// runs, because a callback may commit or seek.
+    pub(crate) fn run_callbacks<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        loop {
+            let Some(event) = self.buffer.lock().events.pop_front() else { return Ok(None) };
+            let callbacks = self.callbacks.lock().clone();
+            let (change, callback, partitions) = match event {
+                RebalanceEvent::Assigned(partitions) => ("assigned", &callbacks.assign, partitions),
+                RebalanceEvent::Revoked(partitions) => ("revoked", &callbacks.revoke, partitions),
+                RebalanceEvent::Lost(partitions) => ("lost", &callbacks.lost, partitions),
+            };
+            let partitions = types::partitions(py, &partitions)?;
+            let returned = match (self.processor(py), callback) {
+                (Some(processor), _) => processor.call_method1("rebalanced", (change, partitions, callback))?,
+                (None, Some(callback)) => callback.bind(py).call1((partitions,))?,
+                (None, None) => continue,
+            };
+            if self.shared && returned.hasattr("__await__")? {
+                return Ok(Some(returned));
+            }
+        }
+    }
+
+    /// Takes up to `most` messages from the buffer.
+    pub(super) fn take(&self, most: usize) -> Vec<Message> {
+        let mut buffer = self.buffer.lock();
+        std::iter::from_fn(|| buffer.pop()).take(most).collect()
+    }
+}
+
+/// Counts as one claim until it is dropped.
+struct Claim<'a>(&'a AtomicUsize);
+
+impl Claim<'_> {
+    fn new(claims: &AtomicUsize) -> Claim<'_> {
+        claims.fetch_add(1, Ordering::AcqRel);
+        Claim(claims)
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+fn busy() -> ClientError {
+    ClientError::Invalid("another thread is using this consumer: a consumer serves one thread at a time".into())
+}
+
+impl Close for Inner {
+    /// Closes the consumer with its client, after the messages that `process` has in work.
+    fn close(self: Arc<Self>, within: Duration) -> Closing {
+        let processing = self.processing.borrow().clone();
+        let Some(processing) = processing else { return self.close_now(within) };
+        processing.must_close.store(true, Ordering::Release);
+        Box::pin(self.close_when_processed(within))
+    }
+}
+
+impl Inner {
+    /// Closes the consumer, even if `process` is running.
+    pub(crate) fn close_now(self: Arc<Self>, within: Duration) -> Closing {
+        self.closed.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+        Box::pin(async move {
+            let mut reader = self.reader.lock().await;
+            self.give_back(&mut reader, None);
+            reader.close(within).await;
+        })
+    }
+}
+
+/// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
+pub(crate) struct Processing {
+    /// The `Processor` of `_process.py`.
+    pub(crate) processor: Py<PyAny>,
+    /// The interval in which the consumer commits by itself afterwards.
+    pub(crate) auto_commit: Option<Duration>,
+    /// Set when the consumer's client is closed. The next poll passes that to the processor.
+    pub(crate) must_close: AtomicBool,
+}

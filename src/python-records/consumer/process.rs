@@ -1,0 +1,368 @@
+//! Processing messages side by side: the methods that `python/strandline/_process.py` builds on.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+use strandline_client as client;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::CommittedOffset;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::awaitable::Running;
+use strandline_python_runtime::call::faces;
+use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::types::Named;
+use strandline_python_runtime::{convert, errors, types};
+
+use crate::consumer::inner::{Advanced, Inner, Processing};
+use crate::consumer::shared::Shared;
+use crate::consumer::{AsyncConsumer, Consumer, shared};
+use crate::producer::{AsyncProducer, Producer};
+use crate::queue::letter_configs;
+
+/// One call of `_poll`.
+struct Polling {
+    inner: Arc<Inner>,
+    /// The list for the messages. The processor has it before the call, so that an interrupt after the call loses none.
+    /// Without it, the consumer only takes part in its group.
+    inbox: Option<Py<PyList>>,
+    deadline: Instant,
+    has_waited: bool,
+}
+
+impl Polling {
+    fn new(inner: &Arc<Inner>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Polling> {
+        let deadline = Instant::now() + convert::timeout(Some(seconds))?.unwrap_or_default();
+        Ok(Polling { inner: inner.clone(), inbox, deadline, has_waited: false })
+    }
+
+    /// Moves the fetched messages to the inbox. Returns what to wait for next; `None` if the call is over.
+    fn step(&mut self, py: Python<'_>) -> PyResult<Option<BoxFuture<'static, client::Result<Advanced>>>> {
+        self.inner.update_processor(py)?;
+        let has_waited = std::mem::replace(&mut self.has_waited, true);
+        let Some(inbox) = &self.inbox else {
+            return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
+        };
+        let messages = self.inner.take(usize::MAX);
+        if !messages.is_empty() {
+            return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
+        }
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() && has_waited {
+            return Ok(None);
+        }
+        Ok(Some(Box::pin(self.inner.clone().advance(None, left, self.inner.stop_at_end))))
+    }
+}
+
+impl Inner {
+    /// Refuses to return messages while `process` is running, which would commit them.
+    pub(crate) fn check_not_processing(&self) -> PyResult<()> {
+        match *self.processing.borrow() {
+            Some(_) => Err(errors::invalid(
+                "process is running on this consumer, and polls it: a handler needs no poll to stay in the group",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the processor, if `process` is running.
+    pub(crate) fn processor<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        self.processing.borrow().as_ref().map(|processing| processing.processor.bind(py).clone())
+    }
+
+    /// Returns the offsets that a commit was called with. By default they are those of the processor, or `None` without one.
+    pub(crate) fn offsets_to_commit(
+        &self,
+        py: Python<'_>,
+        offsets: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
+        match self.processor(py).filter(|_| offsets.is_none()) {
+            Some(processor) => shared::offsets(Some(&processor.call_method0("offsets")?)),
+            None => shared::offsets(offsets),
+        }
+    }
+
+    /// Returns the future that closes the consumer, after `process` has ended with the messages in work.
+    pub(crate) fn close_after_processing(
+        self: Arc<Self>,
+        py: Python<'_>,
+        within: Duration,
+    ) -> PyResult<impl Future<Output = ()> + Send + use<>> {
+        // A handler cannot wait for its own end. The processor closes the consumer then.
+        let is_outside =
+            self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
+        Ok(async move {
+            if is_outside {
+                self.close_when_processed(within).await;
+            }
+        })
+    }
+
+    /// Waits for the end of `process`, and closes the consumer.
+    pub(crate) async fn close_when_processed(self: Arc<Self>, within: Duration) {
+        let (began, mut processing) = (Instant::now(), self.processing.subscribe());
+        let ended = async { processing.wait_for(Option::is_none).await.is_ok() };
+        // Messages that take longer are not committed.
+        let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
+        self.close_now(within.saturating_sub(began.elapsed())).await;
+    }
+
+    /// Passes the seeks of the program, and the end of the consumer's client, to the processor.
+    fn update_processor(&self, py: Python<'_>) -> PyResult<()> {
+        let processing = self.processing.borrow().clone();
+        let Some(processing) = processing else { return Ok(()) };
+        let processor = processing.processor.bind(py);
+        if processing.must_close.load(Ordering::Acquire) {
+            processor.call_method0("close_requested")?;
+        }
+        let sought: Vec<TopicPartition> = self.buffer.lock().sought.drain().collect();
+        if !sought.is_empty() {
+            processor.call_method1("sought", (types::partitions(py, &sought)?,))?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Inner::offsets_to_commit`], for a transaction: that of a handler includes the handler's message.
+    pub(crate) fn offsets_to_send(
+        &self,
+        py: Python<'_>,
+        offsets: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
+        let own = self.processor(py).map(|processor| processor.call_method0("transaction_offsets")).transpose()?;
+        match offsets {
+            Some(_) => shared::offsets(offsets),
+            None => shared::offsets(own.as_ref()),
+        }
+    }
+
+    /// Sets the positions, and drops the fetched messages of these partitions.
+    fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<Named, Offset>) {
+        for (Named(name), offset) in positions {
+            // A partition that is no longer assigned belongs to another member.
+            let _ = reader.seek(&name, offset);
+            self.buffer.lock().forget(std::slice::from_ref(&name));
+        }
+    }
+}
+
+faces! {
+    Shared
+    waits {}
+    plain {
+        /// Give the commits and the rebalances to a processor. Returns the id of the group.
+        fn _begin_processing(&self, py, processor: Py<PyAny>) -> Option<String> {
+            let inner = self.inner()?;
+            let mut reader = inner.reader(py)?;
+            if inner.processing.borrow().is_some() {
+                return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
+            }
+            let auto_commit = reader.set_auto_commit(None);
+            inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit, must_close: AtomicBool::new(false) })));
+            inner.ends.lock().at.clear();
+            Ok(reader.config().group_id.clone())
+        }
+
+        /// Continue at these offsets, in the partitions that are still assigned.
+        fn _rewind(&self, py, positions: HashMap<Named, Offset>) -> () {
+            let inner = self.inner()?;
+            inner.rewind(&mut *inner.reader(py)?, positions);
+            Ok(())
+        }
+
+        /// Rewind, and take the commits back from this processor, in one step. A second call does nothing.
+        fn _end_processing(&self, py, processor: Py<PyAny>, positions: HashMap<Named, Offset>) -> () {
+            let inner = self.inner()?;
+            let processing = inner.processing.borrow().clone();
+            let Some(processing) = processing.filter(|processing| processing.processor.is(&processor)) else {
+                return Ok(());
+            };
+            match runtime::wait(py, inner.acquire())? {
+                Ok(mut reader) => {
+                    inner.rewind(&mut reader, positions);
+                    reader.set_auto_commit(processing.auto_commit);
+                }
+                Err(client::ClientError::Closed(_)) => {}
+                Err(error) => return Err(errors::client(error)),
+            }
+            inner.processing.send_replace(None);
+            Ok(())
+        }
+    }
+    Consumer {}
+    AsyncConsumer {}
+}
+
+#[pymethods]
+impl Consumer {
+    /// Process the messages in several threads, until the end, `close` or Ctrl-C.
+    ///
+    /// Messages with the same key are processed one after the other. Offsets are committed only up to the first message
+    /// that is not done, so that a crash repeats some messages and loses none. Ctrl-C, SIGTERM and `close` let the messages
+    /// in work end, and commit all that is done.
+    ///
+    /// A message is done when `handler` returns. If it raises, the message is tried again later, and those after it in the
+    /// same order wait. After the last try the message is sent to the topic `dead_letter`; without one, the exception is
+    /// raised here after the messages in work have ended, and the next start begins with that message.
+    ///
+    /// Parameters
+    /// ----------
+    /// handler : function
+    ///     It gets the message. An `async def` is refused with a `TypeError`: use `AsyncConsumer.process`.
+    /// workers : int, default 1
+    ///     The number of threads.
+    /// order : {"key", "partition", "none"}, default "key"
+    ///     Which messages wait for each other: those with the same key, those of the same partition, or none. Messages
+    ///     without a key wait for no other.
+    /// retries : int, default 5
+    ///     How often a failed message is tried again.
+    /// backoff : float, default 1.0
+    ///     The seconds before the second try. This doubles with each further one, up to a minute.
+    /// dead_letter : str, optional
+    ///     A topic for the messages that failed to the end. The headers `__dlq.errors.*` say where they came from, and why.
+    /// progress : bool or function, default False
+    ///     `True` shows tqdm's bar. A function is called after each message, with the numbers of messages that were
+    ///     processed and that were given up.
+    ///
+    /// Returns
+    /// -------
+    /// Worked
+    ///     The same two numbers, as `done` and `failed`.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Cluster
+    /// >>> seen = []
+    /// >>> with Cluster() as cluster:
+    /// ...     with cluster.producer() as producer:
+    /// ...         for number in range(6):
+    /// ...             _ = producer.send("numbers", str(number), key=str(number % 2))
+    /// ...     options = {"group_id": "sum", "auto_offset_reset": "earliest", "stop_at_end": True}
+    /// ...     with cluster.consumer("numbers", **options) as consumer:
+    /// ...         consumer.process(lambda message: seen.append(int(message.value)), workers=4)
+    /// Worked(done=6, failed=0)
+    /// >>> [number for number in seen if number % 2 == 0]
+    /// [0, 2, 4]
+    #[pyo3(
+        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn process<'py>(
+        slf: &Bound<'py, Self>,
+        handler: &Bound<'py, PyAny>,
+        workers: i64,
+        order: &str,
+        retries: i64,
+        backoff: f64,
+        dead_letter: Option<&str>,
+        progress: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter, progress)?;
+        slf.py().import("strandline._process")?.getattr("process")?.call((slf, handler), Some(&options))
+    }
+
+    /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(&self, py: Python<'_>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<bool> {
+        let inner = self.0.inner()?;
+        let mut polling = Polling::new(inner, inbox, seconds)?;
+        loop {
+            inner.check_open()?;
+            inner.run_callbacks(py)?;
+            let Some(waiting) = polling.step(py)? else { return Ok(false) };
+            if let Advanced::AtEnd = runtime::wait(py, waiting)?.map_err(errors::client)? {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Create a producer for dead letters.
+    fn _producer(&self, py: Python<'_>) -> PyResult<Producer> {
+        Producer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
+    }
+}
+
+#[pymethods]
+impl AsyncConsumer {
+    /// Await `handler` with the messages, several at once, until the end.
+    ///
+    /// If the task that runs this is cancelled, the handlers are cancelled too, and their messages are not committed.
+    ///
+    /// Parameters
+    /// ----------
+    /// handler : async function
+    ///     It gets the message. A plain function is called in the event loop.
+    /// workers : int, default 1
+    ///     How many messages are in work at once.
+    /// order, retries, backoff, dead_letter, progress
+    ///     As in `Consumer.process`, with the same result and errors.
+    #[pyo3(
+        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn process<'py>(
+        slf: &Bound<'py, Self>,
+        handler: &Bound<'py, PyAny>,
+        workers: i64,
+        order: &str,
+        retries: i64,
+        backoff: f64,
+        dead_letter: Option<&str>,
+        progress: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter, progress)?;
+        slf.py().import("strandline._process")?.getattr("process_later")?.call((slf, handler), Some(&options))
+    }
+
+    /// As `Consumer._poll`.
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(slf: &Bound<'_, Self>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Coroutine> {
+        let inner = slf.get().0.inner()?.clone();
+        let mut polling = Polling::new(&inner, inbox, seconds)?;
+        let mut running: Option<Running<client::Result<Advanced>>> = None;
+        Ok(Coroutine::of("AsyncConsumer._poll", slf, move |py| {
+            if let Some(ended) = running.take()
+                && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
+            {
+                return true.into_py_any(py).map(Step::Done);
+            }
+            inner.check_open()?;
+            if let Some(awaitable) = inner.run_callbacks(py)? {
+                return Ok(Step::Await(awaitable.unbind()));
+            }
+            let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(Step::Done) };
+            Ok(Step::Await(running.insert(Running::start(py, waiting, false)?).awaited(py)))
+        }))
+    }
+
+    /// Create a producer for dead letters.
+    fn _producer(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
+        AsyncProducer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
+    }
+}
+
+fn options<'py>(
+    py: Python<'py>,
+    workers: i64,
+    order: &str,
+    retries: i64,
+    backoff: f64,
+    dead_letter: Option<&str>,
+    progress: Option<&Bound<'py, PyAny>>,
+) -> PyResult<Bound<'py, PyDict>> {
+    let options = PyDict::new(py);
+    options.set_item("workers", workers)?;
+    options.set_item("order", order)?;
+    options.set_item("retries", retries)?;
+    options.set_item("backoff", backoff)?;
+    options.set_item("dead_letter", dead_letter)?;
+    options.set_item("progress", progress)?;
+    Ok(options)
+}

@@ -1,0 +1,204 @@
+//! Functions that both consumer classes use.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+use strandline_client as client;
+use strandline_client::consumer::Consumer as Reader;
+use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_network::offsets::{CommittedOffset, ListedOffset};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::Call;
+use strandline_python_runtime::types::{Commit, Named};
+use strandline_python_runtime::{Home, convert, errors, types};
+
+use crate::consumer::inner::{Callbacks, Ends, Inner};
+use crate::message::Message;
+
+/// The state of both classes.
+pub(crate) struct Shared {
+    pub(crate) inner: Home<Arc<Inner>>,
+}
+
+impl Shared {
+    #[inline]
+    pub(super) fn inner(&self) -> PyResult<&Arc<Inner>> {
+        self.inner.get()
+    }
+
+    /// Subscribes to topics, or to a pattern; this replaces the previous subscription.
+    pub(crate) fn subscribe_to(
+        &self,
+        py: Python<'_>,
+        topics: Option<Vec<String>>,
+        pattern: Option<&Bound<'_, PyAny>>,
+        callbacks: Callbacks,
+    ) -> PyResult<()> {
+        let inner = self.inner()?;
+        let mut reader = inner.reader(py)?;
+        inner.give_back(&mut reader, None);
+        *inner.ends.lock() = Ends::default();
+        inner.unresolved.lock().clear();
+        let before = std::mem::replace(&mut *inner.callbacks.lock(), Arc::new(callbacks));
+        drop(before);
+        match (topics, pattern) {
+            (Some(topics), None) if reader.config().group_id.is_some() => {
+                reader.subscribe(topics).map_err(errors::client)
+            }
+            (Some(topics), None) => {
+                *inner.unresolved.lock() = topics;
+                if inner.shared {
+                    return Ok(());
+                }
+                let resolved = runtime::wait(py, inner.resolve(&mut reader))?;
+                inner.unresolved.lock().clear();
+                resolved.map_err(errors::client)
+            }
+            (None, Some(pattern)) => {
+                let text = match pattern.cast::<PyString>() {
+                    Ok(text) => text.to_str()?.to_owned(),
+                    Err(_) => pattern.getattr("pattern")?.extract()?,
+                };
+                reader.subscribe_pattern(&text).map_err(errors::client)
+            }
+            _ => Err(PyTypeError::new_err("subscribe needs either topics or a pattern")),
+        }
+    }
+
+    /// Looks up offsets by time.
+    pub(super) fn listed(
+        &self,
+        wanted: HashMap<TopicPartition, Timestamp>,
+        value: impl Fn(Python<'_>, &ListedOffset) -> PyResult<Py<PyAny>> + Send + 'static,
+    ) -> PyResult<Call> {
+        let inner = self.inner()?.clone();
+        let looking = async move {
+            let found = inner.acquire().await?.list_offsets(&wanted);
+            found.await
+        };
+        Ok(Call::new(looking, move |py, found| {
+            let result = types::by_partition(py, &found, |listed| Ok(value(py, listed)?.into_bound(py)))?;
+            Ok(result.into_any().unbind())
+        }))
+    }
+
+    /// Seeks, and drops the buffered messages of the old position.
+    pub(crate) fn seek_with(
+        &self,
+        py: Python<'_>,
+        partitions: Vec<TopicPartition>,
+        seek: impl FnOnce(&mut Reader, &[TopicPartition]) -> client::Result<()>,
+    ) -> PyResult<()> {
+        let inner = self.inner()?;
+        let mut reader = inner.reader(py)?;
+        let all = if partitions.is_empty() { reader.assignment() } else { partitions };
+        seek(&mut reader, &all).map_err(errors::client)?;
+        let mut buffer = inner.buffer.lock();
+        buffer.forget(&all);
+        buffer.sought.extend(all);
+        Ok(())
+    }
+
+    pub(super) fn repr(&self, class: &str) -> PyResult<String> {
+        let inner = self.inner()?;
+        let state = if inner.closed.load(Ordering::Acquire) {
+            ", closed".to_owned()
+        } else {
+            match inner.reader.try_lock() {
+                Ok(reader) => format!(", {} partitions", reader.assignment().len()),
+                Err(_) => ", polling".to_owned(),
+            }
+        };
+        Ok(format!("<{class} of {}{state}>", inner.source.bootstrap()))
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if let Ok(inner) = self.inner.get()
+            && !inner.closed.load(Ordering::Acquire)
+        {
+            runtime::close_behind(inner.clone(), CLOSE);
+        }
+    }
+}
+
+/// Returns the topics that `subscribe` was called with.
+pub(crate) fn topic_names(topics: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Vec<String>>> {
+    match topics {
+        // A string is also a sequence of strings, of one letter each.
+        Some(one) if one.is_instance_of::<PyString>() => {
+            let sentence = format!("topics is a str: it must be a list of names, as in [{}]", one.repr()?);
+            Err(PyTypeError::new_err(sentence))
+        }
+        topics => topics.map(|topics| topics.extract::<Vec<String>>()).transpose(),
+    }
+}
+
+/// Returns the largest number of messages that `poll` may return.
+pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
+    match max_records.map(|most| most.0) {
+        Some(most) if most < 1 => Err(errors::invalid(format!(
+            "max_records is {most}: it must be at least 1; poll(timeout=0) returns without waiting"
+        ))),
+        most => Ok(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX))),
+    }
+}
+
+/// The first argument of `poll`, where confluent-kafka has the timeout.
+pub(crate) struct Most(i64);
+
+impl<'py> FromPyObject<'_, 'py> for Most {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Most> {
+        object.extract().map(Most).map_err(|error: PyErr| match object.cast::<pyo3::types::PyFloat>() {
+            Ok(seconds) => pyo3::exceptions::PyTypeError::new_err(format!(
+                "the first argument of poll is max_records, an integer: to wait, write poll(timeout={:?}), which \
+                 returns a list of messages",
+                seconds.value()
+            )),
+            Err(_) => error,
+        })
+    }
+}
+
+/// Returns the offsets that `commit` was called with; `None` for all returned messages.
+pub(super) fn offsets(
+    offsets: Option<&Bound<'_, PyAny>>,
+) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
+    let Some(offsets) = offsets else { return Ok(None) };
+    if let Ok(message) = offsets.cast::<Message>() {
+        let (partition, committed) = message.get().committed();
+        return Ok(Some(HashMap::from([(partition, committed)])));
+    }
+    let offsets: HashMap<Named, Commit> = offsets.extract()?;
+    Ok(Some(offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect()))
+}
+
+/// Returns the timestamps to look up, by partition.
+pub fn wanted_times(timestamps: HashMap<Named, Bound<'_, PyAny>>) -> PyResult<HashMap<TopicPartition, Timestamp>> {
+    timestamps.into_iter().map(|(named, time)| Ok((named.0, convert::timestamp(&time)?))).collect()
+}
+
+/// Converts the result of a lookup by time to an `OffsetAndTimestamp`.
+pub fn found_time(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>> {
+    if listed.offset < 0 {
+        return Ok(py.None());
+    }
+    let fields = (listed.offset, listed.timestamp, types::epoch(listed.leader_epoch));
+    Ok(types::tuple(py, "OffsetAndTimestamp", fields)?.unbind())
+}
+
+/// Converts the result of a lookup to an offset.
+pub fn found_offset(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>> {
+    Ok(listed.offset.into_pyobject(py)?.into_any().unbind())
+}
+
+/// How long a consumer that was dropped may take to commit and to leave its group.
+pub(crate) const CLOSE: Duration = Duration::from_secs(30);

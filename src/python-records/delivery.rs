@@ -1,0 +1,204 @@
+//! The result of a record that was sent: it can be polled, waited for, or awaited.
+
+use std::sync::Arc;
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyType;
+use strandline_client::producer::{Delivered, Delivery as Sent};
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Home, convert, errors};
+
+/// The topic, partition, offset and timestamp of a record that was sent.
+///
+/// Parameters
+/// ----------
+/// topic : str
+/// partition : int
+/// offset : int or None
+///     `None` if the broker did not return it, as with `acks=0`.
+/// timestamp : int
+///     Milliseconds since 1970.
+///
+/// Examples
+/// --------
+/// >>> from strandline import RecordMetadata
+/// >>> RecordMetadata("flights", 0, 41, 1357034400000)
+/// RecordMetadata(topic='flights', partition=0, offset=41, timestamp=1357034400000)
+#[pyclass(frozen, eq, hash, module = "strandline")]
+#[derive(PartialEq, Eq, Hash)]
+pub struct RecordMetadata {
+    topic: Arc<str>,
+    /// The partition.
+    #[pyo3(get)]
+    partition: i32,
+    /// The offset; `None` if the broker did not return it, as with `acks=0`.
+    #[pyo3(get)]
+    offset: Option<Offset>,
+    /// Milliseconds since 1970: the record's own, or the broker's (log append time).
+    #[pyo3(get)]
+    timestamp: Timestamp,
+}
+
+#[pymethods]
+impl RecordMetadata {
+    #[new]
+    #[pyo3(signature = (topic, partition, offset, timestamp))]
+    fn new(topic: String, partition: i32, offset: Option<Offset>, timestamp: Timestamp) -> RecordMetadata {
+        RecordMetadata { topic: topic.into(), partition, offset, timestamp }
+    }
+
+    /// The topic.
+    #[getter]
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> (Bound<'py, PyType>, (String, i32, Option<Offset>, Timestamp)) {
+        let RecordMetadata { topic, partition, offset, timestamp } = slf.get();
+        (slf.get_type(), (topic.to_string(), *partition, *offset, *timestamp))
+    }
+
+    fn __repr__(&self) -> String {
+        let RecordMetadata { topic, partition, offset, timestamp } = self;
+        let offset = offset.map_or_else(|| "None".to_owned(), |offset| offset.to_string());
+        format!("RecordMetadata(topic='{topic}', partition={partition}, offset={offset}, timestamp={timestamp})")
+    }
+}
+
+impl From<Delivered> for RecordMetadata {
+    fn from(delivered: Delivered) -> RecordMetadata {
+        let Delivered { topic, partition, offset, timestamp } = delivered;
+        RecordMetadata { topic, partition, offset, timestamp }
+    }
+}
+
+/// The pending or final result of a record that was sent.
+///
+/// Wait for it with `result()`, poll it with `done()`, or `await` it in asyncio. Records of one batch are done
+/// together. A delivery that is done can be pickled.
+///
+/// >>> from strandline import Cluster
+/// >>> with Cluster() as cluster, cluster.producer() as producer:
+/// ...     delivery = producer.send("flights", value=b"EWR-IAH")
+/// ...     delivery.result(timeout=10).offset
+/// 0
+#[pyclass(frozen, module = "strandline")]
+pub struct Delivery(pub(super) Progress);
+
+pub(super) enum Progress {
+    Sent(Home<Sent>),
+    /// The result in another process: a `RecordMetadata`, or an exception.
+    Known(Py<PyAny>),
+}
+
+impl Delivery {
+    #[inline]
+    pub(crate) fn new(sent: Sent) -> Delivery {
+        Delivery(Progress::Sent(Home::new("delivery", sent)))
+    }
+}
+
+/// Returns what pickle stores for a delivery that is done; both classes are restored as a `Delivery`.
+pub(crate) fn reduce(
+    py: Python<'_>,
+    result: Option<strandline_client::Result<Delivered>>,
+) -> PyResult<(Bound<'_, PyAny>, (Py<PyAny>,))> {
+    let known = match result {
+        None => {
+            let sentence = "the delivery is not done: wait for its result before you pickle or copy it";
+            return Err(PyTypeError::new_err(sentence));
+        }
+        Some(result) => match outcome(result) {
+            Ok(metadata) => Py::new(py, metadata)?.into_any(),
+            Err(error) => error.into_value(py).into_any(),
+        },
+    };
+    Ok((py.get_type::<Delivery>().getattr("_known")?, (known,)))
+}
+
+/// Converts a result to `RecordMetadata` or an exception.
+pub(crate) fn outcome(result: strandline_client::Result<Delivered>) -> PyResult<RecordMetadata> {
+    result.map(RecordMetadata::from).map_err(errors::client)
+}
+
+#[pymethods]
+impl Delivery {
+    /// Wait until the record is written, and return its metadata.
+    ///
+    /// Parameters
+    /// ----------
+    /// timeout : float, optional
+    ///     In seconds. By default the wait ends after `delivery_timeout_ms` at the latest.
+    ///
+    /// Raises
+    /// ------
+    /// RequestTimedOutError
+    ///     After `timeout`. The record may still be written later.
+    /// KafkaError
+    ///     If the record was not written: the broker's error.
+    #[pyo3(signature = (timeout=None))]
+    fn result(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<RecordMetadata>> {
+        let sent = match &self.0 {
+            Progress::Sent(sent) => sent.get()?,
+            Progress::Known(known) => {
+                let known = known.bind(py);
+                return match known.cast::<RecordMetadata>() {
+                    Ok(metadata) => Ok(metadata.clone().unbind()),
+                    Err(_) => Err(PyErr::from_value(known.clone())),
+                };
+            }
+        };
+        if let Some(result) = sent.result() {
+            return Py::new(py, outcome(result)?);
+        }
+        let timeout = convert::timeout(timeout)?;
+        match runtime::wait_for(py, sent.clone(), timeout)? {
+            Some(result) => Py::new(py, outcome(result)?),
+            None => Err(errors::timed_out("the delivery is not done", timeout)),
+        }
+    }
+
+    /// Return whether the result of the record is known.
+    fn done(&self) -> PyResult<bool> {
+        match &self.0 {
+            Progress::Sent(sent) => Ok(sent.get()?.is_done()),
+            Progress::Known(_) => Ok(true),
+        }
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Py<PyAny>,))> {
+        match &self.0 {
+            Progress::Sent(sent) => reduce(py, sent.get()?.result()),
+            Progress::Known(known) => Ok((py.get_type::<Delivery>().getattr("_known")?, (known.clone_ref(py),))),
+        }
+    }
+
+    #[classmethod]
+    #[pyo3(name = "_known")]
+    fn known(_class: &Bound<'_, PyType>, known: Py<PyAny>) -> Delivery {
+        Delivery(Progress::Known(known))
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        match &self.0 {
+            Progress::Sent(sent) => Ok(format!("<Delivery {}>", shown(sent.get()?))),
+            Progress::Known(known) => Ok(format!("<Delivery {}>", known.bind(py).repr()?)),
+        }
+    }
+}
+
+/// Returns the partition and the result of a record, for the repr.
+pub fn shown(sent: &Sent) -> String {
+    let (topic, partition) = (sent.topic(), sent.partition());
+    let state = match sent.result() {
+        None => "waiting".to_owned(),
+        Some(Ok(delivered)) => match delivered.offset {
+            Some(offset) => format!("offset={offset}"),
+            None => "sent".to_owned(),
+        },
+        Some(Err(error)) => format!("failed: {error}"),
+    };
+    format!("to '{topic}' partition {partition}: {state}")
+}

@@ -1,0 +1,462 @@
+//! The messages that a consumer returns: each is an index into a fetched batch.
+//!
+//! A fetched batch is parsed once, without the GIL, into a [`MessageBatch`], which has the positions of each record's
+//! key and value in the batch's body. A [`Message`] refers to that batch by an index; its `bytes` objects are created
+//! on access. So a message keeps its whole batch in memory.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pyo3::exceptions::{PyArithmeticError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
+use strandline_arrow::schema_values::alone::{json_type, single};
+use strandline_client::consumer::FetchedBatch;
+use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
+use strandline_network::offsets::CommittedOffset;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::convert::header_pairs;
+use strandline_python_runtime::{Home, convert, errors, objects};
+use strandline_python_source as source;
+use strandline_record::records::RecordView;
+use strandline_registry::client::RegistryClient;
+use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
+
+/// The position of a record in its batch's body.
+struct Position {
+    offset: Offset,
+    timestamp: Timestamp,
+    key: Span,
+    value: Span,
+    headers: Vec<(Span, Span)>,
+}
+
+impl Position {
+    #[inline]
+    fn of(body: &[u8], record: &RecordView<'_>) -> Position {
+        Position {
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: Span::of(body, record.key),
+            value: Span::of(body, record.value),
+            headers: record.headers.map(|h| (Span::of(body, Some(h.key)), Span::of(body, h.value))).collect(),
+        }
+    }
+}
+
+/// A slice of the body; null if `len` is [`NULL`].
+#[derive(Clone, Copy)]
+struct Span {
+    start: u32,
+    len: u32,
+}
+
+const NULL: u32 = u32::MAX;
+
+impl Span {
+    /// Returns the position of `piece`, a slice of `body`.
+    #[inline]
+    fn of(body: &[u8], piece: Option<&[u8]>) -> Span {
+        match piece {
+            None => Span { start: 0, len: NULL },
+            // A batch's length is an i32, so both numbers fit.
+            Some(piece) => Span {
+                start: (piece.as_ptr() as usize).wrapping_sub(body.as_ptr() as usize) as u32,
+                len: piece.len() as u32,
+            },
+        }
+    }
+
+    #[inline]
+    fn in_body(self, body: &[u8]) -> Option<&[u8]> {
+        if self.len == NULL {
+            return None;
+        }
+        let start = self.start as usize;
+        body.get(start..start + self.len as usize)
+    }
+}
+
+/// The bytes of a message that was created by its constructor.
+#[derive(Default)]
+struct Body(Vec<u8>);
+
+impl Body {
+    fn add(&mut self, piece: Option<&[u8]>) -> PyResult<Span> {
+        let Some(piece) = piece else { return Ok(Span { start: 0, len: NULL }) };
+        let start = u32::try_from(self.0.len()).ok().filter(|start| piece.len() < (NULL - start) as usize);
+        let start = start.ok_or_else(|| errors::invalid("a message has at most 4 GiB"))?;
+        self.0.extend_from_slice(piece);
+        Ok(Span { start, len: piece.len() as u32 })
+    }
+}
+
+/// The records of one fetched batch that the consumer will return.
+pub struct MessageBatch {
+    partition: Arc<TopicPartition>,
+    leader_epoch: LeaderEpoch,
+    next_offset: Offset,
+    body: Home<Bytes>,
+    places: Vec<Position>,
+    /// The registry with the schemas of the values, if the client has one.
+    registry: Option<Arc<RegistryClient>>,
+}
+
+impl MessageBatch {
+    /// Parses a fetched batch.
+    pub(crate) fn read(batch: &FetchedBatch, registry: Option<Arc<RegistryClient>>) -> MessageBatch {
+        let body = batch.body();
+        let mut places = Vec::with_capacity(batch.len());
+        places.extend(batch.records().map(|record| Position::of(body, &record)));
+        MessageBatch {
+            partition: batch.partition().clone(),
+            leader_epoch: batch.leader_epoch(),
+            next_offset: batch.next_offset(),
+            body: Home::new("message", body.clone()),
+            places,
+            registry,
+        }
+    }
+
+    /// Returns the number of records.
+    pub(crate) fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Returns the partition.
+    pub(crate) fn partition(&self) -> TopicPartition {
+        TopicPartition::clone(&self.partition)
+    }
+
+    /// Returns the epoch of the leader that appended the batch; -1 if it is not known.
+    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
+        self.leader_epoch
+    }
+
+    /// Returns the offset of a record; for an index after the last record, the next offset.
+    pub(crate) fn offset(&self, index: usize) -> Offset {
+        self.places.get(index).map_or(self.next_offset, |place| place.offset)
+    }
+
+    /// Returns the offset at which reading continues after these records.
+    pub(crate) fn next_offset(&self) -> Offset {
+        self.next_offset
+    }
+}
+
+/// A record that a consumer returns: its partition, offset, timestamp, key, value and headers.
+///
+/// It can be pickled, and so be sent to another process. Tests can create messages with the constructor.
+///
+/// Parameters
+/// ----------
+/// topic : str
+/// partition, offset : int
+/// timestamp : int, default -1
+///     Milliseconds since 1970; -1 means that there is none.
+/// key, value : bytes or str, optional
+///     A `str` is stored as UTF-8.
+/// headers : dict or list of pairs, optional
+///     Names (`str`) and values (bytes, `str` or `None`).
+/// leader_epoch : int, optional
+///     The epoch of the leader that wrote the record.
+///
+/// Examples
+/// --------
+/// >>> from strandline import Cluster
+/// >>> with Cluster() as cluster:
+/// ...     cluster.producer().send("flights", key=b"UA", value=b"EWR-IAH").result().offset
+/// ...     [message] = cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True)
+/// ...     message.key, message.value, message.partition, message.offset
+/// 0
+/// (b'UA', b'EWR-IAH', 0, 0)
+#[pyclass(frozen, subclass, module = "strandline")]
+pub struct Message {
+    batch: Arc<MessageBatch>,
+    index: u32,
+}
+
+impl Message {
+    #[inline]
+    pub(crate) fn new(batch: &Arc<MessageBatch>, index: usize) -> Message {
+        Message { batch: batch.clone(), index: index as u32 }
+    }
+
+    fn place(&self) -> &Position {
+        // Created only for an existing index, and batches never shrink.
+        &self.batch.places[self.index as usize]
+    }
+
+    fn bytes<'py>(&self, py: Python<'py>, span: Span) -> Option<Bound<'py, PyBytes>> {
+        span.in_body(self.batch.body.anywhere()).map(|bytes| PyBytes::new(py, bytes))
+    }
+
+    /// Returns the offset that a consumer commits after processing this message.
+    pub fn committed(&self) -> (TopicPartition, CommittedOffset) {
+        let leader_epoch = self.batch.leader_epoch;
+        let offset = self.place().offset + 1;
+        (self.batch.partition(), CommittedOffset { leader_epoch, ..CommittedOffset::new(offset) })
+    }
+
+    fn parts(&self) -> (&str, i32, Offset) {
+        (&self.batch.partition.topic, self.batch.partition.partition, self.place().offset)
+    }
+}
+
+#[pymethods]
+impl Message {
+    #[new]
+    #[pyo3(
+        signature = (topic, partition, offset, timestamp=-1, key=None, value=None, headers=None, leader_epoch=None),
+        text_signature = "(topic, partition, offset, timestamp=-1, key=None, value=None, headers=None, leader_epoch=None)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn made(
+        topic: String,
+        partition: i32,
+        offset: Offset,
+        timestamp: Timestamp,
+        key: Option<&Bound<'_, PyAny>>,
+        value: Option<&Bound<'_, PyAny>>,
+        headers: Option<&Bound<'_, PyAny>>,
+        leader_epoch: Option<LeaderEpoch>,
+    ) -> PyResult<Message> {
+        let mut body = Body::default();
+        let key = body.add(key.map(|key| convert::bytes(key, "key")).transpose()?.as_deref())?;
+        let value = body.add(value.map(|value| convert::bytes(value, "value")).transpose()?.as_deref())?;
+        let headers = headers.map(header_pairs).transpose()?.unwrap_or_default();
+        let headers =
+            headers.iter().map(|(key, value)| Ok((body.add(Some(key.as_bytes()))?, body.add(value.as_deref())?)));
+        let headers = headers.collect::<PyResult<_>>()?;
+        let batch = MessageBatch {
+            partition: Arc::new(TopicPartition { topic, partition }),
+            leader_epoch: leader_epoch.unwrap_or(-1),
+            next_offset: offset.saturating_add(1),
+            body: Home::new("message", body.0.into()),
+            places: vec![Position { offset, timestamp, key, value, headers }],
+            registry: None,
+        };
+        Ok(Message { batch: Arc::new(batch), index: 0 })
+    }
+
+    /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
+    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<(Bound<'py, PyType>, Bound<'py, PyTuple>)> {
+        let (py, this) = (slf.py(), slf.get());
+        let (topic, partition, offset) = this.parts();
+        let fields = (
+            topic,
+            partition,
+            offset,
+            this.timestamp(),
+            this.key(py),
+            this.value(py),
+            this.headers(py)?,
+            this.leader_epoch(),
+        );
+        Ok((py.get_type::<Message>(), fields.into_pyobject(py)?))
+    }
+
+    /// The topic.
+    #[getter]
+    fn topic<'py>(&self, py: Python<'py>) -> Bound<'py, PyString> {
+        PyString::new(py, &self.batch.partition.topic)
+    }
+
+    /// The partition.
+    #[getter]
+    fn partition(&self) -> i32 {
+        self.batch.partition.partition
+    }
+
+    /// The offset in the partition.
+    #[getter]
+    fn offset(&self) -> Offset {
+        self.place().offset
+    }
+
+    /// The timestamp in milliseconds since 1970: when the producer created the record, or when the broker appended it
+    /// (log append time). -1 if there is none.
+    #[getter]
+    fn timestamp(&self) -> Timestamp {
+        self.place().timestamp
+    }
+
+    /// The timestamp as a `datetime` in UTC; `None` if there is none.
+    #[getter]
+    fn datetime<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        convert::datetime(py, self.place().timestamp)
+    }
+
+    /// The key, or `None`.
+    #[getter]
+    fn key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+        self.bytes(py, self.place().key)
+    }
+
+    /// The value; `None` is a tombstone, which deletes its key in a compacted topic.
+    #[getter]
+    fn value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+        self.bytes(py, self.place().value)
+    }
+
+    /// Return the value as Python objects, read as JSON; `None` if there is no value.
+    ///
+    /// Parameters
+    /// ----------
+    /// part : {"value", "key"}, default "value"
+    ///
+    /// Raises
+    /// ------
+    /// ValueError
+    ///     If it is not JSON.
+    ///
+    /// Examples
+    /// --------
+    /// >>> from strandline import Message
+    /// >>> Message("flights", 0, 0, value='{"delay": 11}').json()
+    /// {'delay': 11}
+    #[pyo3(signature = (part="value"))]
+    fn json<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
+        let data = match part {
+            "value" => self.value(py),
+            "key" => self.key(py),
+            other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
+        };
+        let Some(data) = data else { return Ok(py.None().into_bound(py)) };
+        py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
+            let (topic, partition, offset) = self.parts();
+            let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
+            PyValueError::new_err(format!(
+                "the {part} at offset {offset} of {topic}-{partition} is not JSON: it is {} ({}){advice}",
+                shown(Some(data.as_bytes())),
+                cause.value(py)
+            ))
+        })
+    }
+
+    /// Return the value as Python objects, by its schema: a dict for a record of Avro, Protobuf or JSON Schema.
+    ///
+    /// Parameters
+    /// ----------
+    /// part : {"value", "key"}, default "value"
+    ///
+    /// Returns
+    /// -------
+    /// object
+    ///     With `datetime`, `Decimal` and `bytes` as the schema says; `None` if there is no value.
+    ///
+    /// Raises
+    /// ------
+    /// ValueError
+    ///     If the value has no schema, or does not fit it.
+    /// SchemaRegistryError
+    ///     If the registry does not know its schema.
+    /// InvalidRequestError
+    ///     If the client of the message has no schema registry.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import polars as pl
+    /// >>> from strandline import Cluster
+    /// >>> with Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+    /// ...     _ = producer.send_table("flights", pl.DataFrame({"carrier": ["UA"], "delay": [11]}), value_format="avro")
+    /// ...     [message] = cluster.consumer("flights", auto_offset_reset="earliest", stop_at_end=True)
+    /// ...     print(message.decode())
+    /// {'carrier': 'UA', 'delay': 11}
+    #[pyo3(signature = (part="value"))]
+    fn decode<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
+        let (body, place) = (self.batch.body.anywhere(), self.place());
+        let (data, name) = match part {
+            "value" => (place.value, VALUE_HEADER),
+            "key" => (place.key, KEY_HEADER),
+            other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
+        };
+        let registry = self.batch.registry.clone().ok_or_else(source::no_registry)?;
+        let Some(value) = data.in_body(body) else { return Ok(py.None().into_bound(py)) };
+        let header = place.headers.iter().find(|(key, _)| key.in_body(body) == Some(name));
+        let (topic, partition, offset) = self.parts();
+        let wrong = |reason: &str| {
+            let sentence = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
+            PyValueError::new_err(sentence)
+        };
+        let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(wrong)?;
+        let subject = format!("{topic}-{part}");
+        let schema =
+            runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
+        match single(&schema.parsed, framed).map_err(|reason| wrong(&reason))? {
+            Some(row) => objects::object(py, &row, 0),
+            None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| match error
+                .is_instance_of::<PyArithmeticError>(
+                py,
+            ) {
+                true => wrong("the exponent of a number is too large for a Decimal: a scan returns it as text"),
+                false => error,
+            }),
+        }
+    }
+
+    /// The headers in their order, including duplicates: a list of (key, value or `None`).
+    #[getter]
+    fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
+        let body = self.batch.body.anywhere();
+        let pair = |(key, value): &(Span, Span)| {
+            let key = String::from_utf8_lossy(key.in_body(body).unwrap_or_default());
+            PyTuple::new(py, [PyString::new(py, &key).into_any(), self.bytes(py, *value).into_pyobject(py)?.into_any()])
+        };
+        PyList::new(py, self.place().headers.iter().map(pair).collect::<PyResult<Vec<_>>>()?)
+    }
+
+    /// The epoch of the leader that wrote the record; `None` if the broker did not return it.
+    #[getter]
+    fn leader_epoch(&self) -> Option<LeaderEpoch> {
+        (self.batch.leader_epoch >= 0).then_some(self.batch.leader_epoch)
+    }
+
+    pub(crate) fn __repr__(&self) -> String {
+        let body = self.batch.body.anywhere();
+        let place = self.place();
+        let (topic, partition, offset) = self.parts();
+        let headers = match place.headers.len() {
+            0 => String::new(),
+            count => format!(", headers={count}"),
+        };
+        format!(
+            "Message(topic='{topic}', partition={partition}, offset={offset}, timestamp={}, key={}, value={}{headers})",
+            place.timestamp,
+            shown(place.key.in_body(body)),
+            shown(place.value.in_body(body)),
+        )
+    }
+
+    /// Returns the HTML for notebooks: the fields of the message, one per line.
+    fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
+        slf.py().import("strandline._html")?.call_method1("message", (slf,))
+    }
+
+    fn __eq__(&self, other: &Message) -> bool {
+        let bytes = |message: &Message, span: Span| span.in_body(message.batch.body.anywhere()).map(<[u8]>::to_vec);
+        let (own, others) = (self.place(), other.place());
+        self.parts() == other.parts()
+            && own.timestamp == others.timestamp
+            && bytes(self, own.key) == bytes(other, others.key)
+            && bytes(self, own.value) == bytes(other, others.value)
+    }
+
+    fn __hash__(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.parts().hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+/// Returns bytes in Python's notation, shortened if they are long.
+fn shown(bytes: Option<&[u8]>) -> String {
+    const LIMIT: usize = 48;
+    let Some(bytes) = bytes else { return "None".to_owned() };
+    let text: String =
+        bytes.iter().take(LIMIT).flat_map(|byte| std::ascii::escape_default(*byte)).map(char::from).collect();
+    // Python does not escape double quotes.
+    let text = text.replace("\\\"", "\"");
+    if bytes.len() > LIMIT { format!("b'{text}'... ({} bytes)", bytes.len()) } else { format!("b'{text}'") }
+}

@@ -1,0 +1,507 @@
+//! The native part of queues: the jobs of a share group, one by one.
+//!
+//! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
+//! (`python/strandline/queue.py`).
+
+mod loops;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use strandline_client as client;
+use strandline_client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
+use strandline_config::Scope;
+use tokio::sync::watch;
+
+use self::loops::Current;
+pub use self::loops::{NativeAsyncJobs, NativeJobs};
+use crate::message::{Message, MessageBatch};
+use crate::producer::{AsyncProducer, Producer};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::awaitable::Running;
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::{Close, Closing, Home, convert, errors};
+use strandline_python_source::Source;
+
+/// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
+const CLOSE: Duration = Duration::from_secs(30);
+/// How long an interrupt may take from a loop to the `close` of its queue.
+const UNWINDING: Duration = Duration::from_secs(1);
+
+/// The options of a new queue.
+#[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
+pub struct QueueSpec<'a, 'py> {
+    pub topics: Vec<String>,
+    pub group_id: &'a str,
+    pub start: Option<String>,
+    pub idle_timeout: Option<f64>,
+    pub config: Option<&'a Bound<'py, PyDict>>,
+    pub keywords: Option<&'a Bound<'py, PyDict>>,
+}
+
+/// Creates a queue; `class` is the name of its public class.
+pub fn make<'py>(
+    py: Python<'py>,
+    source: &Arc<Source>,
+    class: &str,
+    wanted: QueueSpec<'_, 'py>,
+) -> PyResult<Bound<'py, PyAny>> {
+    if wanted.topics.is_empty() || wanted.group_id.is_empty() {
+        return Err(PyValueError::new_err(
+            "a queue needs a topic and a group_id: queue(\"emails\", group_id=\"senders\")",
+        ));
+    }
+    let values = source.values(py, Scope::Client, wanted.config, wanted.keywords, &[])?;
+    let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
+    config.start = wanted.start;
+    let queue = Queue::new(source.connector()?, &values, config).map_err(errors::client)?;
+    let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
+    source.register(&opened)?;
+    let idle = convert::timeout(wanted.idle_timeout)?;
+    let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone(), run: OnceLock::new() };
+    py.import("strandline.queue")?.getattr(class)?.call1((native,))
+}
+
+/// Returns the configs of a producer for dead letters.
+pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
+    pyo3::types::IntoPyDict::into_py_dict(queue::redrive::LETTERS, py)
+}
+
+struct Opened {
+    queue: Queue,
+    /// Whether `run` may have jobs in work.
+    is_running: watch::Sender<bool>,
+    /// The last jobs of loops that were left for an unknown reason. If it was Ctrl-C, `close` hands them back soon.
+    unfinished: Mutex<Vec<JobId>>,
+}
+
+impl Opened {
+    /// Releases the last jobs of loops that were left for an unknown reason: the program goes on, so it was no interrupt.
+    fn release_unfinished(&self) {
+        for id in std::mem::take(&mut *self.unfinished.lock()) {
+            self.queue.decide(id, Decision::Release);
+        }
+    }
+
+    async fn close_now(self: Arc<Self>, within: Duration) {
+        // Without an answer in time, the brokers release the jobs when the connections end.
+        let _ = tokio::time::timeout(within, self.queue.close()).await;
+    }
+}
+
+impl Close for Opened {
+    /// Closes the queue with its client, after the jobs that `run` has in work.
+    fn close(self: Arc<Self>, within: Duration) -> Closing {
+        Box::pin(async move {
+            let (began, mut running) = (Instant::now(), self.is_running.subscribe());
+            let is_running = *running.borrow();
+            if is_running {
+                self.queue.stop();
+                let ended = async { running.wait_for(|is_running| !is_running).await.is_ok() };
+                let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
+                self.queue.hand_back();
+            }
+            self.close_now(within.saturating_sub(began.elapsed())).await;
+        })
+    }
+}
+
+/// The native part of `strandline.Queue` and `strandline.AsyncQueue`.
+#[pyclass(frozen, module = "strandline._strandline")]
+pub struct NativeQueue {
+    opened: Home<Arc<Opened>>,
+    idle: Option<Duration>,
+    source: Arc<Source>,
+    /// Set when `run` has begun.
+    run: OnceLock<Run>,
+}
+
+/// A call of `run`. It decides about each job itself, so one that is dropped was interrupted, and is handed back.
+struct Run {
+    /// Whether a job that its handler rejects stays locked until it is in the dead-letter topic.
+    has_dead_letters: bool,
+}
+
+impl NativeQueue {
+    fn queue(&self) -> PyResult<&Queue> {
+        Ok(&self.opened.get()?.queue)
+    }
+
+    /// Returns the next job if it has arrived.
+    fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
+        slf.get().release_unfinished()?;
+        slf.get().queue()?.take().map(|job| NativeQueue::job(slf, &job)).transpose()
+    }
+
+    fn job(slf: &Bound<'_, Self>, job: &queue::Job) -> PyResult<Py<Job>> {
+        let batch = Arc::new(MessageBatch::read(&job.record, slf.get().source.registry().cloned()));
+        let held = Held {
+            queue: slf.clone().unbind(),
+            id: job.id,
+            deliveries: job.deliveries,
+            is_suspect: job.is_suspect,
+            is_last: job.is_last,
+            decided: Mutex::new(None),
+            awaits_letter: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
+        };
+        let made = PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(Arc::new(held)));
+        Py::new(slf.py(), made)
+    }
+
+    /// Waits for the next job until the deadline. Returns `None` if there is none, or if the queue was closed.
+    fn awaited(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<Job>>> {
+        loop {
+            if let Some(job) = NativeQueue::taken(slf)? {
+                return Ok(Some(job));
+            }
+            let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
+            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != Arrival::Job {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Returns the coroutine of `next`, or with `current` that of a loop's next turn.
+    fn later(
+        slf: &Bound<'_, Self>,
+        name: &'static str,
+        timeout: Option<Duration>,
+        current: Option<Current>,
+    ) -> PyResult<Coroutine> {
+        let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
+        let native = slf.clone().unbind();
+        let mut running: Option<Running<client::Result<Arrival>>> = None;
+        let mut deadline = None;
+        Ok(Coroutine::of(name, slf, move |py| {
+            if let Some(waited) = running.take() {
+                if waited.output()?.map_err(errors::client)? != Arrival::Job {
+                    return match current {
+                        Some(_) => Err(PyStopAsyncIteration::new_err(())),
+                        None => Ok(Step::Done(py.None())),
+                    };
+                }
+            } else {
+                deadline = timeout.map(|timeout| Instant::now() + timeout);
+                current.iter().try_for_each(|current| current.turn(py))?;
+            }
+            // A task that is cancelled while it waits has taken no job.
+            if let Some(job) = NativeQueue::taken(native.bind(py))? {
+                current.iter().for_each(|current| current.set(py, &job));
+                return Ok(Step::Done(job.into_any()));
+            }
+            let started = running.insert(Running::start(py, arrival(queue.clone(), idle, deadline), false)?);
+            Ok(Step::Await(started.awaited(py)))
+        }))
+    }
+}
+
+/// Waits until a job has arrived, none has for the time `idle`, or the deadline is over.
+async fn arrival(queue: Queue, idle: Option<Duration>, deadline: Option<Instant>) -> client::Result<Arrival> {
+    match deadline {
+        None => queue.wait(idle).await,
+        Some(deadline) => {
+            let waited = tokio::time::timeout_at(deadline.into(), queue.wait(idle)).await;
+            waited.unwrap_or(Ok(Arrival::Nothing))
+        }
+    }
+}
+
+#[pymethods]
+impl NativeQueue {
+    /// The topics and the group.
+    #[getter]
+    fn names(&self) -> PyResult<(Vec<String>, String)> {
+        let config = self.queue()?.config();
+        Ok((config.topics.iter().cloned().collect(), config.group_id.clone()))
+    }
+
+    /// How many jobs were accepted, released, rejected, and decided too late.
+    #[getter]
+    fn counts(&self) -> PyResult<(u64, u64, u64, u64)> {
+        let counts = self.queue()?.counts();
+        Ok((counts.accepted, counts.released, counts.rejected, counts.late))
+    }
+
+    /// Whether the queue was stopped or closed.
+    #[getter]
+    fn ended(&self) -> PyResult<bool> {
+        Ok(self.queue()?.is_over())
+    }
+
+    /// Return no more jobs. Those in work can still be accepted.
+    fn stop(&self) -> PyResult<()> {
+        self.queue()?.stop();
+        Ok(())
+    }
+
+    /// Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none.
+    #[pyo3(signature = (timeout))]
+    fn next(slf: &Bound<'_, Self>, timeout: Option<f64>) -> PyResult<Option<Py<Job>>> {
+        let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
+        NativeQueue::awaited(slf, deadline)
+    }
+
+    /// Like `next`, for asyncio.
+    #[pyo3(signature = (timeout))]
+    fn next_later(slf: &Bound<'_, Self>, timeout: Option<f64>) -> PyResult<Coroutine> {
+        NativeQueue::later(slf, "AsyncQueue.next", convert::timeout(timeout)?, None)
+    }
+
+    /// Note that `run` begins. The queue is closed when it ends.
+    fn begin_run(&self, has_dead_letters: bool) -> PyResult<()> {
+        if self.run.get_or_init(|| Run { has_dead_letters }).has_dead_letters {
+            self.queue()?.keep_last_deliveries();
+        }
+        self.opened.get()?.is_running.send_replace(true);
+        Ok(())
+    }
+
+    /// Return a job that has arrived with its last delivery, also after `stop`.
+    fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
+        slf.get().queue()?.take_last().map(|job| NativeQueue::job(slf, &job)).transpose()
+    }
+
+    /// Wait until the brokers have answered all decisions so far.
+    fn flush(&self, py: Python<'_>) -> PyResult<()> {
+        runtime::wait(py, self.queue()?.flush())
+    }
+
+    /// Like `flush`, for asyncio.
+    fn flush_later(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
+        let queue = slf.get().queue()?.clone();
+        Ok(Call::raw(async move { queue.flush().await }, nothing).later("AsyncQueue.flush", slf))
+    }
+
+    /// Release the last jobs of loops that were left for an unknown reason.
+    fn release_unfinished(&self) -> PyResult<()> {
+        self.opened.get()?.release_unfinished();
+        Ok(())
+    }
+
+    /// Hand all undecided jobs back, so that their deliveries do not count, and return no more.
+    fn hand_back(&self) -> PyResult<()> {
+        self.queue()?.hand_back();
+        self.opened.get()?.is_running.send_replace(false);
+        Ok(())
+    }
+
+    /// Return an iterator that accepts each job at the next turn.
+    fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
+        NativeJobs::new(slf)
+    }
+
+    /// Like `jobs`, for asyncio.
+    fn jobs_later(slf: &Bound<'_, Self>) -> NativeAsyncJobs {
+        NativeAsyncJobs::new(slf)
+    }
+
+    /// Create a producer for dead letters.
+    fn producer(&self, py: Python<'_>) -> PyResult<Producer> {
+        Producer::make(py, &self.source, Some(&letter_configs(py)?), None)
+    }
+
+    /// Create a producer for dead letters, for asyncio.
+    fn producer_later(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
+        AsyncProducer::make(py, &self.source, Some(&letter_configs(py)?), None)
+    }
+
+    /// Report the finished jobs, release the others and leave the group.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        runtime::wait(py, self.opened.get()?.clone().close_now(CLOSE))
+    }
+
+    /// Like `close`, for asyncio.
+    fn close_later(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
+        let closing = slf.get().opened.get()?.clone().close_now(CLOSE);
+        Ok(Call::raw(closing, nothing).whole().later("AsyncQueue.close", slf))
+    }
+}
+
+impl Drop for NativeQueue {
+    fn drop(&mut self) {
+        if let Ok(opened) = self.opened.get() {
+            runtime::close_behind(opened.clone(), CLOSE);
+        }
+    }
+}
+
+/// A job that this process has taken. If it is dropped without a decision, it is released.
+struct Held {
+    /// Keeps the queue open.
+    queue: Py<NativeQueue>,
+    id: JobId,
+    deliveries: i16,
+    is_suspect: bool,
+    is_last: bool,
+    decided: Mutex<Option<Decision>>,
+    /// Whether it was rejected, and the broker learns that only after its dead letter is written.
+    awaits_letter: AtomicBool,
+    /// Whether a thread or a task that had it has ended with an uncaught exception.
+    has_failed: AtomicBool,
+}
+
+impl Held {
+    /// Decides about the job, unless that was done before.
+    fn decide(&self, decision: Decision) -> PyResult<bool> {
+        let queue = self.queue.get().queue()?;
+        let mut decided = self.decided.lock();
+        match *decided {
+            None => {
+                *decided = Some(decision);
+                if decision == Decision::Reject && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters) {
+                    self.awaits_letter.store(true, Ordering::Release);
+                    return Ok(true);
+                }
+                Ok(queue.decide(self.id, decision))
+            }
+            Some(before) if before == decision => Ok(true),
+            Some(before) => {
+                drop(decided);
+                let done = match before {
+                    Decision::Accept | Decision::DeadLetter => "accepted",
+                    Decision::Release | Decision::HandBack => "released",
+                    Decision::Reject => "rejected",
+                };
+                Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
+            }
+        }
+    }
+
+    /// Releases the job when the queue is used again or after a moment, unless an interrupt closes the queue before.
+    fn release_soon(&self) -> PyResult<()> {
+        let opened = self.queue.get().opened.get()?;
+        self.decided.lock().get_or_insert(Decision::Release);
+        opened.unfinished.lock().push(self.id);
+        let opened = Arc::downgrade(opened);
+        runtime::handle()?.spawn(async move {
+            tokio::time::sleep(UNWINDING).await;
+            if let Some(opened) = opened.upgrade() {
+                opened.release_unfinished();
+            }
+        });
+        Ok(())
+    }
+
+    fn is_decided(&self) -> bool {
+        self.decided.lock().is_some()
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let native = self.queue.get();
+        if (self.decided.get_mut().is_none() || *self.awaits_letter.get_mut())
+            && let Ok(queue) = native.queue()
+        {
+            queue.decide(self.id, if native.run.get().is_some() { Decision::HandBack } else { Decision::Release });
+        }
+    }
+}
+
+/// A message of a queue: no other member of the group gets it while its lock lasts. The lock is renewed until the job is
+/// accepted, released or rejected.
+///
+/// It has all that a `Message` has. A loop over a queue accepts each job at its next turn, and releases it if the body
+/// raises.
+#[pyclass(frozen, extends = Message, module = "strandline")]
+pub struct Job(Arc<Held>);
+
+#[pymethods]
+impl Job {
+    /// How often the group has got this message, this time included.
+    #[getter]
+    fn deliveries(&self) -> i16 {
+        self.0.deliveries
+    }
+
+    /// Whether the job was accepted, released or rejected.
+    #[getter]
+    fn decided(&self) -> bool {
+        self.0.is_decided()
+    }
+
+    /// The job is done: no member gets it again.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     `False` if its lock was lost meanwhile, so that another member gets it, or has got it. That happens if this
+    ///     process could not reach the cluster for about 30 seconds.
+    ///
+    /// Raises
+    /// ------
+    /// InvalidRequestError
+    ///     If the job was released or rejected before.
+    fn accept(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Accept)
+    }
+
+    /// Give the job back: a member of the group gets it again, perhaps this one.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     As in `accept`.
+    fn release(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Release)
+    }
+
+    /// Give the job up: no member gets it again. If the group has a dead-letter topic, the broker copies it there.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     As in `accept`.
+    fn reject(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Reject)
+    }
+
+    /// Renew the lock now. It is also renewed by itself, long before it ends.
+    fn renew(&self) -> PyResult<()> {
+        self.0.queue.get().queue()?.renew(self.0.id);
+        Ok(())
+    }
+
+    /// Whether it has used up half of its deliveries.
+    #[getter]
+    fn _is_suspect(&self) -> bool {
+        self.0.is_suspect
+    }
+
+    /// Whether this is its last delivery.
+    #[getter]
+    fn _is_last(&self) -> bool {
+        self.0.is_last
+    }
+
+    /// Whether its handler has rejected it, and its dead letter is not written yet.
+    #[getter]
+    fn _awaits_letter(&self) -> bool {
+        self.0.awaits_letter.load(Ordering::Acquire)
+    }
+
+    /// Note that a thread or a task has failed with it, so that no loop accepts it.
+    fn _note_failure(&self) {
+        self.0.has_failed.store(true, Ordering::Release);
+    }
+
+    /// Report that the job is in the dead-letter topic.
+    fn _dead_lettered(&self) -> PyResult<bool> {
+        match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
+            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, Decision::Reject)),
+            false => self.0.decide(Decision::DeadLetter),
+        }
+    }
+
+    fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
+        let message = slf.as_super().get().__repr__();
+        Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
+    }
+}

@@ -1,0 +1,80 @@
+//! Warns a producer whose records are older than the retention of their topic: brokers accept and soon delete them.
+//!
+//! The configs of a topic are requested at a record with an old timestamp, and again after a while, because they may
+//! change. If they are not available, for example without the permission, the default retention is assumed.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_admin::Admin;
+use strandline_admin::configs::Resource;
+use strandline_common::ids::Timestamp;
+use strandline_python_source::Source;
+
+/// The age in milliseconds below which a record is not checked.
+const RECENT: i64 = 60_000;
+/// How long the request for the configs may take.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How many milliseconds the configs of a topic count as known.
+const KNOWN: i64 = 2_000;
+/// After how many milliseconds configs that were not available are requested again.
+const UNKNOWN: i64 = 60_000;
+const HOUR: i64 = 3_600_000;
+/// The default of `retention.ms`.
+const WEEK: i64 = 7 * 24 * HOUR;
+
+/// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
+#[derive(Default)]
+pub(crate) struct Retention(Mutex<HashMap<String, (i64, Timestamp)>>);
+
+impl Retention {
+    /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
+    /// until then.
+    pub(crate) fn claim(&self, source: &Source, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
+        let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
+        let now = source.now();
+        let age = now.saturating_sub(timestamp);
+        if age <= RECENT {
+            return None;
+        }
+        let mut limits = self.0.lock();
+        if limits.get(topic).is_some_and(|(limit, until)| age <= *limit && now < *until) {
+            return None;
+        }
+        limits.insert(topic.to_owned(), (i64::MAX, Timestamp::MAX));
+        Some(age)
+    }
+
+    /// Returns the warning, if retention deletes a record of this age.
+    pub(crate) async fn check(&self, source: &Source, topic: &str, age: i64) -> Option<String> {
+        let admin = source.admin().ok()?;
+        let (limit, lasts, setting) = match tokio::time::timeout(PATIENCE, limit(admin, topic)).await {
+            Ok(Some(limit)) => (limit, KNOWN, format!("is {limit}")),
+            _ => (WEEK, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
+        };
+        if age <= limit {
+            self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(lasts)));
+            return None;
+        }
+        let old = match age / HOUR {
+            0..2 => format!("{} s", age / 1000),
+            hours @ 2..48 => format!("{hours} hours"),
+            hours => format!("{} days", hours / 24),
+        };
+        Some(format!(
+            "a record for topic {topic} has a timestamp that is {old} old, and retention.ms of the topic {setting}: \
+             retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
+             call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
+        ))
+    }
+}
+
+/// Returns `retention.ms` of a topic; `i64::MAX` unless it deletes records by the timestamps of their producers.
+async fn limit(admin: &Admin, topic: &str) -> Option<i64> {
+    let described = admin.describe_configs(&[Resource::Topic(topic.to_owned())], false).await.ok()?;
+    let configs = described.into_iter().next()?.1.ok()?;
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
+    let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";
+    value("retention.ms")?.parse().ok().map(|limit| if applies && limit >= 0 { limit } else { i64::MAX })
+}

@@ -1,0 +1,173 @@
+//! Methods that wait, defined once for two classes: one whose methods block, and one whose methods are awaited.
+//!
+//! Such a method is written once, as a function that checks its arguments and returns a [`Call`]: a future that borrows
+//! nothing, and the conversion of its output to Python. `Admin.delete_topic` waits for the call without the GIL;
+//! `AsyncAdmin.delete_topic` makes a coroutine of it. So both have the same names, options, errors and documentation.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use pyo3::prelude::*;
+use pyo3::{IntoPyObjectExt, PyClass};
+use strandline_client as client;
+
+use crate::awaitable::Running;
+use crate::coroutine::{Coroutine, Step};
+use crate::errors;
+
+/// Converts a result to a Python object.
+type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+
+/// A future and the conversion of its output; see the module.
+pub struct Call {
+    future: Pin<Box<dyn Future<Output = Conversion> + Send>>,
+    whole: bool,
+}
+
+impl Call {
+    /// Creates a call that waits for `future` and converts its output with `convert`.
+    pub fn new<T: Send + 'static>(
+        future: impl Future<Output = client::Result<T>> + Send + 'static,
+        convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
+    ) -> Call {
+        Call::raw(future, move |py, output| convert(py, output.map_err(errors::client)?))
+    }
+
+    /// Like [`Call::new`], for a future with errors of another type, or none.
+    pub fn raw<T: Send + 'static>(
+        future: impl Future<Output = T> + Send + 'static,
+        convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
+    ) -> Call {
+        let future = async move {
+            let output = future.await;
+            Box::new(move |py: Python<'_>| convert(py, output)) as Conversion
+        };
+        Call { future: Box::pin(future), whole: false }
+    }
+
+    /// Lets the future run to its end even if nothing awaits it any more.
+    pub fn whole(mut self) -> Call {
+        self.whole = true;
+        self
+    }
+
+    /// Waits for the call without the GIL.
+    pub fn wait(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        crate::wait(py, self.future)?(py)
+    }
+
+    /// Returns a coroutine that awaits the call, and keeps `owner` (the object of the method) alive until it ends.
+    /// Cancelling the coroutine aborts the future.
+    pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
+        let mut call = Some(self);
+        let mut running: Option<Running<Conversion>> = None;
+        Coroutine::of(name, owner, move |py| {
+            if let Some(call) = call.take() {
+                let started = running.insert(Running::start(py, call.future, call.whole)?);
+                return Ok(Step::Await(started.awaited(py)));
+            }
+            match running.take() {
+                Some(ended) => ended.output()?(py).map(Step::Done),
+                None => py.None().into_py_any(py).map(Step::Done),
+            }
+        })
+    }
+}
+
+/// Returns `None`, for a call without a result.
+pub fn nothing(py: Python<'_>, (): ()) -> PyResult<Py<PyAny>> {
+    Ok(py.None())
+}
+
+/// Defines the methods of two classes with common state: `waits` has the methods that block in the first class and are
+/// awaited in the second, `plain` has those that are the same in both, and each class has a few of its own. `**configs`
+/// means Python's keyword arguments.
+#[macro_export]
+macro_rules! faces {
+    (
+        $behind:ident
+        waits {
+            $(
+                $(#[$meta:meta])*
+                fn $name:ident(&$this:ident, $py:ident $(, $arg:ident: $type:ty)* $(, ** $more:ident)? $(,)?) -> Call $body:block
+            )*
+        }
+        plain {
+            $(
+                $(#[$plain_meta:meta])*
+                fn $plain:ident(&$me:ident, $gil:ident $(, $given:ident: $kind:ty)* $(,)?) -> $result:ty $code:block
+            )*
+        }
+        $sync:ident { $($sync_own:tt)* }
+        $later:ident { $($later_own:tt)* }
+    ) => {
+        impl $behind {
+            $(
+                #[allow(clippy::too_many_arguments)]
+                fn $name(
+                    &$this,
+                    $py: Python<'_>,
+                    $($arg: $type,)*
+                    $($more: Option<&Bound<'_, PyDict>>,)?
+                ) -> PyResult<$crate::call::Call> {
+                    let _ = $py;
+                    $body
+                }
+            )*
+            $(
+                fn $plain(&$me, $gil: Python<'_>, $($given: $kind),*) -> PyResult<$result> {
+                    let _ = $gil;
+                    $code
+                }
+            )*
+        }
+
+        #[pymethods]
+        impl $sync {
+            $(
+                $(#[$meta])*
+                #[allow(clippy::too_many_arguments)]
+                fn $name(
+                    &self,
+                    py: Python<'_>,
+                    $($arg: $type,)*
+                    $($more: Option<&Bound<'_, PyDict>>,)?
+                ) -> PyResult<Py<PyAny>> {
+                    self.0.$name(py, $($arg,)* $($more)?)?.wait(py)
+                }
+            )*
+            $(
+                $(#[$plain_meta])*
+                fn $plain(&self, py: Python<'_>, $($given: $kind),*) -> PyResult<$result> {
+                    self.0.$plain(py, $($given),*)
+                }
+            )*
+            $($sync_own)*
+        }
+
+        #[pymethods]
+        impl $later {
+            $(
+                $(#[$meta])*
+                #[allow(clippy::too_many_arguments)]
+                fn $name(
+                    slf: &Bound<'_, Self>,
+                    $($arg: $type,)*
+                    $($more: Option<&Bound<'_, PyDict>>,)?
+                ) -> PyResult<$crate::coroutine::Coroutine> {
+                    let call = slf.get().0.$name(slf.py(), $($arg,)* $($more)?)?;
+                    Ok(call.later(concat!(stringify!($later), ".", stringify!($name)), slf))
+                }
+            )*
+            $(
+                $(#[$plain_meta])*
+                fn $plain(&self, py: Python<'_>, $($given: $kind),*) -> PyResult<$result> {
+                    self.0.$plain(py, $($given),*)
+                }
+            )*
+            $($later_own)*
+        }
+    };
+}
+
+pub use faces;

@@ -1,0 +1,336 @@
+//! Conversions between Python's values and Rust's: bytes, configs, times.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyTypeError, PyUserWarning};
+use pyo3::prelude::*;
+use pyo3::types::{
+    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple, PyType,
+};
+use pyo3::{PyClass, PyClassInitializer};
+use strandline_admin::configs::Resource;
+use strandline_common::clock::duration_millis;
+use strandline_common::datetime;
+use strandline_common::ids::{NodeId, Timestamp};
+
+use crate::errors;
+
+/// The names of the argument with a callable for tokens: those of other clients.
+pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
+    ["sasl_oauth_token_provider", "sasl.oauth.token.provider", "oauth_cb", "oauth.cb"];
+
+/// Returns whether a config key is the argument with a callable for tokens.
+pub fn is_provider(name: &str) -> bool {
+    TOKEN_PROVIDERS.contains(&name)
+}
+
+/// The seconds since 1970 that look like a time: from 2001 to 2103.
+pub const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;
+
+/// Returns the resource whose configs the arguments name.
+pub fn config_resource(
+    topic: Option<String>,
+    group: Option<String>,
+    broker: Option<NodeId>,
+    all_brokers: bool,
+) -> PyResult<Resource> {
+    match (topic, group, broker, all_brokers) {
+        (Some(topic), None, None, false) => Ok(Resource::Topic(topic)),
+        (None, Some(group), None, false) => Ok(Resource::Group(group)),
+        (None, None, Some(broker), false) => Ok(Resource::Broker(Some(broker))),
+        (None, None, None, true) => Ok(Resource::Broker(None)),
+        _ => Err(PyTypeError::new_err(
+            "name whose configs: topic=NAME, group=ID, broker=ID or all_brokers=True, one of them",
+        )),
+    }
+}
+
+/// Returns a scalar of numpy or Arrow as the value of Python that it shows, and any other object unchanged.
+pub fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    let kind = value.get_type();
+    let (module, name) = (kind.module()?, kind.name()?);
+    if module == "pyarrow.lib" && value.hasattr("as_py")? {
+        return value.call_method0("as_py");
+    }
+    // The item of a time in nanoseconds is an integer.
+    match (module == "numpy", name.to_str()?) {
+        (true, "timedelta64") => value.call_method1("astype", ("timedelta64[us]",))?.call_method0("item"),
+        (true, name) if name != "datetime64" && value.getattr("ndim")?.eq(0)? => value.call_method0("item"),
+        _ => Ok(value.clone()),
+    }
+}
+
+/// Returns whether a value is an integer of any library, and no boolean.
+pub fn is_integer(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let value = plain(value)?;
+    Ok(value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>())
+}
+
+/// Returns the bytes of a key or value to send: like [`bytes`], and a dict as JSON.
+#[inline]
+pub fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
+    if value.is_instance_of::<PyDict>() {
+        let json: String = value.py().import("strandline._frames")?.call_method1("written", (value,))?.extract()?;
+        return Ok(Cow::Owned(json.into_bytes()));
+    }
+    bytes(value, what)
+}
+
+/// Returns the bytes of a key or value: borrowed from `bytes` and `str` (as UTF-8), copied once from any other object
+/// with a buffer.
+#[inline]
+pub fn bytes<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
+    if let Ok(bytes) = value.cast::<PyBytes>() {
+        return Ok(Cow::Borrowed(bytes.as_bytes()));
+    }
+    if let Ok(text) = value.cast::<PyString>() {
+        return Ok(Cow::Borrowed(text.to_str()?.as_bytes()));
+    }
+    other_bytes(value, what).map(Cow::Owned)
+}
+
+#[cold]
+fn other_bytes(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
+    if let Ok(array) = value.cast::<PyByteArray>() {
+        return Ok(array.to_vec());
+    }
+    let refused = || {
+        let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyTypeError::new_err(format!(
+            "{what} is {kind}: it must be bytes (or another buffer), str (sent as UTF-8) or None"
+        ))
+    };
+    // A number of numpy has a buffer, with the bytes in the order of this machine.
+    let number = plain(value)?;
+    if number.is_instance_of::<PyInt>() || number.is_instance_of::<PyFloat>() {
+        return Err(PyTypeError::new_err(format!(
+            "{}. Write str({number}) for text, or struct.pack('>{}', {number}) for the bytes of Kafka's serializers",
+            refused().value(value.py()),
+            if number.is_instance_of::<PyInt>() { 'q' } else { 'd' }
+        )));
+    }
+    let view = PyMemoryView::from(value).map_err(|_| refused())?;
+    // The names of the fields of a struct are between colons.
+    if view.getattr("format")?.extract::<String>()?.split(':').step_by(2).any(|types| types.contains('O')) {
+        return Err(PyTypeError::new_err(format!(
+            "{what} is an array of Python objects, whose bytes are only their addresses: send its items one by one, or \
+             json.dumps(array.tolist())"
+        )));
+    }
+    if matches!(value.get_type().name()?.to_str()?, "datetime64" | "timedelta64") {
+        warn(value.py(), c"a time of numpy is sent as 8 bytes without its unit: write str(time), or time.tobytes()")?;
+    }
+    Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
+}
+
+/// Warns with a text that has no value in it, so that Python shows it once for a loop.
+#[cold]
+fn warn(py: Python<'_>, text: &std::ffi::CStr) -> PyResult<()> {
+    PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1)
+}
+
+/// Creates an object that the garbage collector does not track. With a hundred thousand deliveries it would visit each
+/// several times and find nothing, because they hold references to their callbacks only until they are done.
+#[inline]
+pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value: T) -> PyResult<Py<T>> {
+    let made = Py::new(py, value)?;
+    // SAFETY: the object was created right here, so nothing else refers to it; an untracked object is left alone.
+    #[allow(unsafe_code)]
+    unsafe {
+        if pyo3::ffi::PyObject_GC_IsTracked(made.as_ptr()) == 1 {
+            pyo3::ffi::PyObject_GC_UnTrack(made.as_ptr().cast());
+        }
+    }
+    Ok(made)
+}
+
+/// The ends of the names of configs that are times, with the milliseconds in their units.
+const UNITS: [(&str, f64); 4] = [("ms", 1.0), ("seconds", 1e3), ("minutes", 60e3), ("hours", 3600e3)];
+
+/// Returns config keys and values in Kafka's spelling: first the dotted keys of `config`, then the keywords, with dots
+/// instead of underscores. A keyword that is `None` is left out.
+pub fn configs(
+    config: Option<&Bound<'_, PyDict>>,
+    keywords: Option<&Bound<'_, PyDict>>,
+) -> PyResult<Vec<(String, String)>> {
+    let mut all: Vec<(String, String)> = Vec::new();
+    let mut set = |name: String, value: String| {
+        all.retain(|(known, _)| *known != name);
+        all.push((name, value));
+    };
+    for (name, value) in config.into_iter().flatten() {
+        let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("the keys of config must be str"))?;
+        let name = name.to_str()?.to_owned();
+        if !value.is_none() && !is_provider(&name) {
+            set(name.clone(), config_value(&name, &value)?);
+        }
+    }
+    for (name, value) in keywords.into_iter().flatten() {
+        let name = name.cast::<PyString>()?.to_str()?.replace('_', ".");
+        if !value.is_none() && !is_provider(&name) {
+            set(name.clone(), config_value(&name, &value)?);
+        }
+    }
+    Ok(all)
+}
+
+/// Returns a config value as text: `True` is `true`, and lists are joined with commas. A duration (a `timedelta`, or text
+/// such as "7d") becomes a number in the unit with which the name ends. Other numbers and text are unchanged.
+pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    let value = &plain(value)?;
+    if let Ok(truth) = value.cast::<PyBool>() {
+        return Ok(truth.is_true().to_string());
+    }
+    let in_unit = |millis: f64| {
+        let unit = UNITS.iter().find(|(unit, _)| name.rsplit(['.', '_']).next() == Some(*unit));
+        unit.map(|(_, length)| format!("{:.0}", millis / length))
+    };
+    if let Ok(text) = value.cast::<PyString>() {
+        let text = text.to_str()?;
+        return Ok(duration_millis(text.trim()).and_then(in_unit).unwrap_or_else(|| text.to_owned()));
+    }
+    if let Ok(seconds) = value.call_method0("total_seconds").and_then(|seconds| seconds.extract::<f64>()) {
+        return in_unit(seconds * 1e3).ok_or_else(|| {
+            PyTypeError::new_err(format!("{name} is a timedelta: it is not a time, so it must be a number or text"))
+        });
+    }
+    if let Ok(class) = value.cast::<PyType>() {
+        return Ok(class.name()?.to_string());
+    }
+    if value.is_instance_of::<PyList>() || value.is_instance_of::<PyTuple>() {
+        let parts: Vec<_> = value.try_iter()?.map(|part| config_value(name, &part?)).collect::<PyResult<_>>()?;
+        return Ok(parts.join(","));
+    }
+    if value.is_instance_of::<PyInt>() || value.extract::<f64>().is_ok() || value.hasattr("__fspath__")? {
+        return Ok(value.str()?.to_str()?.to_owned());
+    }
+    let kind = value.get_type().name()?;
+    Err(PyTypeError::new_err(format!("{name} is {kind}: it must be str, int, float, bool, or a list of these")))
+}
+
+/// Converts a timeout in seconds; `None` means no limit.
+pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
+    let Some(seconds) = seconds else { return Ok(None) };
+    match Duration::try_from_secs_f64(seconds.max(0.0)) {
+        Ok(timeout) => Ok(Some(timeout)),
+        // Longer than any interpreter runs.
+        Err(_) if seconds > 0.0 => Ok(None),
+        Err(_) => Err(errors::invalid(format!("timeout is {seconds}: it must be seconds, or None to wait for ever"))),
+    }
+}
+
+/// Returns a timestamp in milliseconds since 1970, as Kafka does. All times that Python passes are converted here.
+///
+/// | given | read as |
+/// |---|---|
+/// | `int`, or text of digits | milliseconds since 1970 |
+/// | `datetime`, `pandas.Timestamp`, `numpy.datetime64` | that moment; in UTC if it has no zone |
+/// | `date` | its first moment in UTC |
+/// | text in ISO 8601 | that moment; in UTC if it names no zone |
+///
+/// Fractions of a millisecond are cut off. A number that looks like seconds, or text that looks like a date, warns.
+pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
+    if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
+        return millis(value.py(), value.extract()?);
+    }
+    let value = &plain(value)?;
+    let py = value.py();
+    let module = py.import("datetime")?;
+    let class = module.getattr("datetime")?;
+    let refused = || {
+        let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyTypeError::new_err(format!(
+            "the timestamp is {kind}: it must be int (milliseconds since 1970), datetime, date, or str in ISO 8601"
+        ))
+    };
+    let moment = if let Ok(text) = value.cast::<PyString>() {
+        let digits = text.to_str()?;
+        if let Ok(number) = digits.parse() {
+            if digits.len() == 8 && (19_000_101..21_000_101).contains(&number) {
+                warn(py, c"a timestamp of 8 digits is read as milliseconds, in 1970: write a date as '2023-11-14'")?;
+            }
+            return millis(py, number);
+        }
+        if let Some(moment) = datetime::parse(digits) {
+            return Ok(moment);
+        }
+        // Python would read the zone of a date as its time of day.
+        if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
+            return Err(refused());
+        }
+        // Python accepts more forms of ISO 8601, such as weeks.
+        class.call_method1("fromisoformat", (text,))?
+    } else if value.is_instance(&class)? {
+        value.clone()
+    } else if value.is_instance(&module.getattr("date")?)? {
+        class.call_method1("fromisoformat", (value.call_method0("isoformat")?,))?
+    } else if value.get_type().name()? == "datetime64" {
+        let millis: Timestamp =
+            value.call_method1("astype", ("datetime64[ms]",))?.call_method1("astype", ("int64",))?.extract()?;
+        return if millis == Timestamp::MIN { Err(refused()) } else { Ok(millis) };
+    } else if !value.is_instance_of::<PyBool>() && value.hasattr("__index__")? {
+        return millis(py, value.extract()?);
+    } else {
+        return Err(refused());
+    };
+    let utc = module.getattr("timezone")?.getattr("utc")?;
+    let zone = PyDict::new(py);
+    zone.set_item("tzinfo", &utc)?;
+    let moment = match moment.getattr("tzinfo")?.is_none() {
+        true => moment.call_method("replace", (), Some(&zone))?,
+        false => moment,
+    };
+    // Uses integers, because a float would round.
+    let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
+    let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
+    since.floor_div(millisecond)?.extract().map_err(|_| refused())
+}
+
+/// Returns a number of milliseconds, with a warning if it looks like seconds.
+#[inline]
+pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
+    if SECONDS.contains(&number) {
+        warn(
+            py,
+            c"a timestamp of 10 digits is read as milliseconds, in 1970: multiply seconds by 1000, or pass a datetime",
+        )?;
+    }
+    Ok(number)
+}
+
+/// Returns a timestamp as a `datetime` in UTC; `None` for -1, which means that there is no timestamp.
+pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'_, PyAny>>> {
+    if timestamp == -1 {
+        return Ok(None);
+    }
+    let module = py.import("datetime")?;
+    let utc = module.getattr("timezone")?.getattr("utc")?;
+    let class = module.getattr("datetime")?;
+    // Converts whole seconds and the rest separately, which is exact and also works before 1970.
+    let (seconds, millis) = (timestamp.div_euclid(1000), timestamp.rem_euclid(1000));
+    let moment = class.call_method1("fromtimestamp", (seconds, utc))?;
+    let rest = PyDict::new(py);
+    rest.set_item("microsecond", millis * 1000)?;
+    moment.call_method("replace", (), Some(&rest)).map(Some)
+}
+
+/// Returns headers as text and bytes; from a mapping, or from pairs.
+pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<Vec<u8>>)>> {
+    let pairs = match headers.cast::<PyDict>() {
+        Ok(dict) => dict.items().into_any(),
+        Err(_) => headers.clone(),
+    };
+    let wrong = |what: &str, it: &Bound<'_, PyAny>| {
+        let kind = it.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyTypeError::new_err(format!("{what} is {kind}: headers are (str, bytes or None) pairs, or a dict"))
+    };
+    let pair = |pair: Bound<'_, PyAny>| -> PyResult<_> {
+        let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) =
+            pair.extract().map_err(|_| wrong("one of the headers", &pair))?;
+        let key = key.cast::<PyString>().map_err(|_| wrong("a header's key", &key))?.to_str()?.to_owned();
+        let value = if value.is_none() { None } else { Some(bytes(&value, "a header's value")?.into_owned()) };
+        Ok((key, value))
+    };
+    pairs.try_iter().map_err(|_| wrong("headers", headers))?.map(|item| pair(item?)).collect()
+}

@@ -1,0 +1,210 @@
+//! A Python coroutine whose steps are Rust code.
+//!
+//! asyncio treats it like any coroutine: `await` it, or pass it to `create_task`, a `TaskGroup`, `gather` or
+//! `wait_for`. It does nothing before it is first driven. It takes its result only in the step that returns it: a
+//! message is removed from the buffer in that very step. So a task that is cancelled while it waits, or between its
+//! wake and its step, has taken nothing. A closure replaces the body of an `async def`: it returns one [`Step`] after
+//! another.
+
+use parking_lot::Mutex;
+use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyStopIteration, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyTuple, PyType};
+use pyo3::{PyClass, intern};
+
+/// The next action of a coroutine.
+pub enum Step {
+    /// Await a Python object, and take the next step when it has completed without an error.
+    Await(Py<PyAny>),
+    /// End with this result.
+    Done(Py<PyAny>),
+}
+
+type Steps = Box<dyn FnMut(Python<'_>) -> PyResult<Step> + Send>;
+
+/// A Python coroutine; see the module.
+#[pyclass(frozen, module = "strandline._strandline", name = "_Coroutine")]
+pub struct Coroutine {
+    name: &'static str,
+    state: Mutex<CoroutineState>,
+}
+
+enum CoroutineState {
+    New(Steps),
+    /// The awaited object, as an iterator.
+    Waits(Steps, Py<PyAny>),
+    Runs,
+    Ended,
+}
+
+/// How a coroutine is resumed.
+enum Drive {
+    On,
+    Throw(PyErr),
+}
+
+impl Coroutine {
+    /// Creates the coroutine of a method of `owner`. It keeps `owner` alive until it ends, because an object without
+    /// references is closed. Python's warning about a coroutine that was never awaited has `name`.
+    pub fn of<T: PyClass>(
+        name: &'static str,
+        owner: &Bound<'_, T>,
+        mut steps: impl FnMut(Python<'_>) -> PyResult<Step> + Send + 'static,
+    ) -> Coroutine {
+        let owner = owner.as_any().clone().unbind();
+        let steps = move |py: Python<'_>| {
+            let _ = &owner;
+            steps(py)
+        };
+        Coroutine { name, state: Mutex::new(CoroutineState::New(Box::new(steps))) }
+    }
+
+    /// Creates the coroutine of `__aenter__`, which waits for nothing and returns its owner.
+    pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
+        let it = owner.as_any().clone().unbind();
+        Coroutine::of(name, owner, move |py| Ok(Step::Done(it.clone_ref(py))))
+    }
+
+    fn drive<'py>(&self, py: Python<'py>, how: Drive) -> PyResult<Bound<'py, PyAny>> {
+        let before = std::mem::replace(&mut *self.state.lock(), CoroutineState::Runs);
+        let (mut steps, mut awaited) = match before {
+            CoroutineState::New(steps) => (steps, None),
+            CoroutineState::Waits(steps, awaited) => (steps, Some(awaited)),
+            CoroutineState::Runs => return Err(PyValueError::new_err("coroutine already executing")),
+            CoroutineState::Ended => {
+                *self.state.lock() = CoroutineState::Ended;
+                return Err(PyRuntimeError::new_err("cannot reuse already awaited coroutine"));
+            }
+        };
+        // The lock is released while Python runs.
+        let result = run(py, &mut steps, &mut awaited, how);
+        *self.state.lock() = match (awaited, &result) {
+            (Some(awaited), Ok(_)) => CoroutineState::Waits(steps, awaited),
+            _ => CoroutineState::Ended,
+        };
+        result
+    }
+}
+
+/// Takes steps until something has to be awaited. Returns the value to yield to the event loop, or the result as
+/// `StopIteration`.
+fn run<'py>(
+    py: Python<'py>,
+    steps: &mut Steps,
+    awaited: &mut Option<Py<PyAny>>,
+    mut how: Drive,
+) -> PyResult<Bound<'py, PyAny>> {
+    loop {
+        if let Some(inner) = awaited.as_ref().map(|inner| inner.bind(py)) {
+            let yielded = match how {
+                Drive::On => inner.call_method0(intern!(py, "__next__")),
+                Drive::Throw(error) => throw(inner, error),
+            };
+            match yielded {
+                Ok(yielded) => return Ok(yielded),
+                Err(end) if end.is_instance_of::<PyStopIteration>(py) => *awaited = None,
+                Err(error) => return Err(error),
+            }
+        } else if let Drive::Throw(error) = how {
+            return Err(error);
+        }
+        how = Drive::On;
+        match steps(py) {
+            Ok(Step::Await(it)) => *awaited = Some(it.call_method0(py, intern!(py, "__await__"))?),
+            Ok(Step::Done(value)) => return Err(PyStopIteration::new_err((value,))),
+            // A `StopIteration` would look like the coroutine's normal end.
+            Err(error) if error.is_instance_of::<PyStopIteration>(py) => {
+                return Err(PyRuntimeError::new_err(format!("coroutine raised {error}")));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn throw<'py>(inner: &Bound<'py, PyAny>, error: PyErr) -> PyResult<Bound<'py, PyAny>> {
+    let py = inner.py();
+    match inner.getattr_opt(intern!(py, "throw"))? {
+        Some(throw) => throw.call1((error.into_value(py),)),
+        None => Err(error),
+    }
+}
+
+/// Returns the exception that `throw(type, value, traceback)` raises; the first argument may be the exception itself.
+pub fn thrown(kind: &Bound<'_, PyAny>, value: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
+    match (value.filter(|value| !value.is_none()), kind.cast::<PyType>()) {
+        (None, Err(_)) => Ok(PyErr::from_value(kind.clone())),
+        (None, Ok(class)) => Ok(PyErr::from_value(class.call0()?)),
+        (Some(value), _) if value.is_instance(kind)? => Ok(PyErr::from_value(value.clone())),
+        (Some(value), _) => Ok(PyErr::from_value(kind.call1(PyTuple::new(kind.py(), [value])?)?)),
+    }
+}
+
+#[pymethods]
+impl Coroutine {
+    fn __await__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.drive(py, Drive::On)
+    }
+
+    fn send<'py>(&self, py: Python<'py>, _value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.drive(py, Drive::On)
+    }
+
+    #[pyo3(signature = (kind, value=None, _traceback=None))]
+    fn throw<'py>(
+        &self,
+        py: Python<'py>,
+        kind: &Bound<'py, PyAny>,
+        value: Option<&Bound<'py, PyAny>>,
+        _traceback: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.drive(py, Drive::Throw(thrown(kind, value)?))
+    }
+
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        let before = std::mem::replace(&mut *self.state.lock(), CoroutineState::Ended);
+        match before {
+            CoroutineState::Waits(_, awaited) => match awaited.bind(py).getattr_opt(intern!(py, "close"))? {
+                Some(close) => close.call0().map(drop),
+                None => Ok(()),
+            },
+            CoroutineState::New(_) | CoroutineState::Runs | CoroutineState::Ended => Ok(()),
+        }
+    }
+
+    #[getter]
+    fn __name__(&self) -> &'static str {
+        self.name.rsplit('.').next().unwrap_or(self.name)
+    }
+
+    #[getter]
+    fn __qualname__(&self) -> &'static str {
+        self.name
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<coroutine {}>", self.name)
+    }
+}
+
+impl Drop for Coroutine {
+    fn drop(&mut self) {
+        if !matches!(self.state.get_mut(), CoroutineState::New(_)) {
+            return;
+        }
+        let sentence = format!("coroutine '{}' was never awaited", self.name);
+        let text = std::ffi::CString::new(sentence).unwrap_or_default();
+        let _ = Python::try_attach(|py| {
+            if let Err(error) = PyErr::warn(py, &py.get_type::<PyRuntimeWarning>(), &text, 1) {
+                error.write_unraisable(py, None);
+            }
+        });
+    }
+}

@@ -1,0 +1,194 @@
+//! Arrow values as Python objects, as pyarrow's `to_pylist` returns them.
+//!
+//! Python's times end at microseconds. One with further digits is a `Timestamp` or a `Timedelta` of pandas, which are
+//! subclasses of Python's types. Without pandas, and for a time of day, a warning says that the digits are lost. A date
+//! or a timestamp outside Python's years is text.
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{
+    Date32Type, Decimal128Type, Decimal256Type, DurationMicrosecondType, DurationNanosecondType, Float32Type,
+    Float64Type, Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, Time64NanosecondType, UInt32Type,
+    UInt64Type,
+};
+use arrow_array::{Array, ArrayRef};
+use arrow_schema::{DataType, TimeUnit};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::{PyImportError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList};
+use strandline_arrow::json::{Number, number_of};
+use strandline_arrow::schema_values::alone::distant_time;
+
+/// The day with number 0 in Python's calendar that Arrow counts from.
+const EPOCH: i32 = 719_163;
+
+/// Returns the value of a row.
+pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bound<'py, PyAny>> {
+    if array.is_null(row) {
+        return Ok(py.None().into_bound(py));
+    }
+    let datetime = || py.import("datetime");
+    match array.data_type() {
+        DataType::Null => Ok(py.None().into_bound(py)),
+        DataType::Boolean => array.as_boolean().value(row).into_bound_py_any(py),
+        DataType::Int32 => array.as_primitive::<Int32Type>().value(row).into_bound_py_any(py),
+        DataType::Int64 => array.as_primitive::<Int64Type>().value(row).into_bound_py_any(py),
+        DataType::UInt32 => array.as_primitive::<UInt32Type>().value(row).into_bound_py_any(py),
+        DataType::UInt64 => array.as_primitive::<UInt64Type>().value(row).into_bound_py_any(py),
+        DataType::Float32 => array.as_primitive::<Float32Type>().value(row).into_bound_py_any(py),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(row).into_bound_py_any(py),
+        DataType::Utf8 => array.as_string::<i32>().value(row).into_bound_py_any(py),
+        DataType::Binary => Ok(PyBytes::new(py, array.as_binary::<i32>().value(row)).into_any()),
+        DataType::FixedSizeBinary(_) => Ok(PyBytes::new(py, array.as_fixed_size_binary().value(row)).into_any()),
+        DataType::Decimal128(..) | DataType::Decimal256(..) => {
+            let text = match array.data_type() {
+                DataType::Decimal128(..) => array.as_primitive::<Decimal128Type>().value_as_string(row),
+                _ => array.as_primitive::<Decimal256Type>().value_as_string(row),
+            };
+            py.import("decimal")?.call_method1("Decimal", (text,))
+        }
+        DataType::Date32 => {
+            let day = array.as_primitive::<Date32Type>().value(row);
+            match distant_time(array.data_type(), day.into()) {
+                Some(text) => text.into_bound_py_any(py),
+                None => datetime()?.getattr("date")?.call_method1("fromordinal", (day + EPOCH,)),
+            }
+        }
+        DataType::Time32(_) | DataType::Time64(_) => {
+            let micros = match array.data_type() {
+                DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
+                DataType::Time64(TimeUnit::Nanosecond) => {
+                    let nanos = array.as_primitive::<Time64NanosecondType>().value(row);
+                    if nanos % 1000 != 0 {
+                        warn(py, "a time of day has nanoseconds, which decode() leaves out: a scan returns them")?;
+                    }
+                    nanos / 1000
+                }
+                _ => array.as_primitive::<Time64MicrosecondType>().value(row),
+            };
+            let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
+            datetime()?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
+        }
+        DataType::Duration(unit) => {
+            let micros = match unit {
+                TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
+                _ => {
+                    let nanos = array.as_primitive::<DurationNanosecondType>().value(row);
+                    if let Some(pandas) = pandas_for(py, nanos)? {
+                        return pandas.call_method1("Timedelta", (nanos,));
+                    }
+                    nanos / 1000
+                }
+            };
+            datetime()?.call_method1("timedelta", (0, 0, micros))
+        }
+        DataType::Timestamp(unit, zone) => {
+            let per_second = match unit {
+                TimeUnit::Second => 1,
+                TimeUnit::Millisecond => 1_000,
+                TimeUnit::Microsecond => 1_000_000,
+                TimeUnit::Nanosecond => 1_000_000_000,
+            };
+            let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
+            if let Some(text) = distant_time(array.data_type(), number) {
+                return text.into_bound_py_any(py);
+            }
+            if *unit == TimeUnit::Nanosecond
+                && let Some(pandas) = pandas_for(py, number)?
+            {
+                return pandas
+                    .call_method1("Timestamp", (number,))?
+                    .call_method1("tz_localize", (zone.as_ref().map(|_| "UTC"),));
+            }
+            let (seconds, rest) = (number.div_euclid(per_second), number.rem_euclid(per_second));
+            let micros = rest * 1_000_000 / per_second;
+            let datetime = datetime()?;
+            let zone = if zone.is_some() { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
+            let epoch = datetime.call_method1("datetime", (1970, 1, 1, 0, 0, 0, 0, zone))?;
+            epoch.add(datetime.call_method1("timedelta", (0, seconds, micros))?)
+        }
+        DataType::Dictionary(..) => {
+            let dictionary = array.as_any_dictionary();
+            object(py, dictionary.values(), dictionary.normalized_keys()[row])
+        }
+        DataType::List(_) => list(py, &array.as_list::<i32>().value(row)).map(Bound::into_any),
+        DataType::Map(..) => {
+            let entries = array.as_map().value(row);
+            let dict = PyDict::new(py);
+            for index in 0..entries.len() {
+                dict.set_item(object(py, entries.column(0), index)?, object(py, entries.column(1), index)?)?;
+            }
+            Ok(dict.into_any())
+        }
+        DataType::Struct(fields) => {
+            let dict = PyDict::new(py);
+            for (field, column) in fields.iter().zip(array.as_struct().columns()) {
+                dict.set_item(field.name(), object(py, column, row)?)?;
+            }
+            Ok(dict.into_any())
+        }
+        other => Err(PyValueError::new_err(format!("{other} has no Python object"))),
+    }
+}
+
+/// Returns a value in JSON whose schema has this type. A number with a point or an exponent is a `Decimal` if the type says
+/// so, or if no float holds it.
+pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Bound<'py, PyAny>> {
+    let (decimal, options) = (py.import("decimal")?.getattr("Decimal")?, PyDict::new(py));
+    options.set_item("parse_float", &decimal)?;
+    let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
+    // Each value with the list or dict that has it, its index or key in that, and its type.
+    let mut waiting = vec![(whole.clone().into_any(), 0usize.into_bound_py_any(py)?, whole.get_item(0)?, kind)];
+    while let Some((parent, key, value, kind)) = waiting.pop() {
+        if let Ok(items) = value.cast::<PyList>() {
+            let kind = if let DataType::List(item) = kind { item.data_type() } else { &DataType::Null };
+            for (index, item) in items.iter().enumerate() {
+                waiting.push((value.clone(), index.into_bound_py_any(py)?, item, kind));
+            }
+        } else if let Ok(fields) = value.cast::<PyDict>() {
+            for (name, field) in fields {
+                let kind = name.extract::<String>().map_or(&DataType::Null, |name| member(kind, &name));
+                waiting.push((value.clone(), name, field, kind));
+            }
+        } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
+            let text = value.str()?.extract::<String>()?;
+            if let (Some(Number::Double | Number::Small), Ok(double)) =
+                (number_of(text.as_bytes()), text.parse::<f64>())
+            {
+                parent.set_item(key, double)?;
+            }
+        }
+    }
+    whole.get_item(0)
+}
+
+/// Returns the type of a struct's field or a map's value; null if it is not known.
+fn member<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
+    match kind {
+        DataType::Struct(fields) => fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type()),
+        DataType::Map(entry, _) => member(entry.data_type(), "value"),
+        _ => &DataType::Null,
+    }
+}
+
+/// Returns pandas if a time in nanoseconds needs it. Warns if it is not installed.
+fn pandas_for(py: Python<'_>, nanos: i64) -> PyResult<Option<Bound<'_, PyModule>>> {
+    // For pandas the smallest number means a missing time.
+    if nanos % 1000 == 0 || nanos == i64::MIN {
+        return Ok(None);
+    }
+    match py.import("pandas") {
+        Err(error) if error.is_instance_of::<PyImportError>(py) => {
+            warn(py, "a time has nanoseconds, which decode() leaves out: install pandas, or use a scan").map(|()| None)
+        }
+        pandas => pandas.map(Some),
+    }
+}
+
+fn warn(py: Python<'_>, text: &str) -> PyResult<()> {
+    py.import("warnings")?.call_method1("warn", (text,)).map(drop)
+}
+
+fn list<'py>(py: Python<'py>, items: &ArrayRef) -> PyResult<Bound<'py, PyList>> {
+    PyList::new(py, (0..items.len()).map(|index| object(py, items, index)).collect::<PyResult<Vec<_>>>()?)
+}

@@ -1,0 +1,107 @@
+//! Tokens for logins by OAUTHBEARER that a Python callable returns.
+
+use std::fmt;
+use std::sync::Arc;
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
+use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
+use strandline_common::transport::SharedTransport;
+use strandline_security::token::{Fetching, Token, TokenError, TokenSource};
+
+use crate::convert;
+
+/// Numbers from here on are milliseconds since 1970; smaller ones are seconds.
+const MILLISECONDS: f64 = 1e11;
+
+/// A callable that returns tokens, or an object with a method `token`.
+pub struct Provider(Arc<Py<PyAny>>);
+
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Provider")
+    }
+}
+
+impl Provider {
+    /// Returns the provider among the arguments of a client.
+    pub fn among(
+        config: Option<&Bound<'_, PyDict>>,
+        keywords: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<Option<Arc<Provider>>> {
+        for given in keywords.into_iter().chain(config) {
+            for name in convert::TOKEN_PROVIDERS {
+                if let Some(provider) = given.get_item(name)?.filter(|provider| !provider.is_none()) {
+                    return Provider::new(name, &provider).map(Some);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Wraps the callable that was given as the argument `name`.
+    pub fn new(name: &str, provider: &Bound<'_, PyAny>) -> PyResult<Arc<Provider>> {
+        if !provider.is_callable() && !provider.hasattr("token")? {
+            let kind = provider.get_type().name()?;
+            let must = "it must be a function that returns a token, or an object with a method token()";
+            return Err(PyTypeError::new_err(format!("{name} is {kind}: {must}")));
+        }
+        Ok(Arc::new(Provider(Arc::new(provider.clone().unbind()))))
+    }
+
+    /// Returns the object that the user gave.
+    pub fn object(&self, py: Python<'_>) -> Py<PyAny> {
+        self.0.clone_ref(py)
+    }
+}
+
+impl TokenSource for Provider {
+    fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> Fetching<'a> {
+        let provider = self.0.clone();
+        Box::pin(async move {
+            // The function may take long, and waits for the GIL.
+            let asking = tokio::task::spawn_blocking(move || {
+                let ask = |py: Python<'_>| ask(provider.bind(py)).map_err(|error| error.to_string());
+                Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is ending".to_owned()))
+            });
+            let token = asking.await.unwrap_or_else(|error| Err(error.to_string()));
+            token.map_err(|cause| TokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))
+        })
+    }
+}
+
+/// Calls the provider. It may return a token, or a tuple that begins with a token and its expiry.
+fn ask(provider: &Bound<'_, PyAny>) -> PyResult<Token> {
+    let py = provider.py();
+    let mut answer = match provider.hasattr("token")? {
+        true => provider.call_method0("token")?,
+        false => provider.call0()?,
+    };
+    if py.import("inspect")?.call_method1("iscoroutine", (&answer,))?.is_truthy()? {
+        answer = py.import("asyncio")?.call_method1("run", (answer,))?;
+    }
+    let (token, expires) = match answer.cast::<PyTuple>() {
+        Ok(parts) => (parts.get_item(0)?, parts.get_item(1).ok().filter(|expires| !expires.is_none())),
+        Err(_) => (answer.clone(), None),
+    };
+    let token = match token.cast::<PyBytes>() {
+        Ok(bytes) => String::from_utf8_lossy(bytes.as_bytes()).into_owned(),
+        Err(_) => match token.cast::<PyString>() {
+            Ok(text) => text.to_str()?.to_owned(),
+            // The value itself may be a secret.
+            Err(_) => return Err(PyTypeError::new_err("it must return a str, or a tuple of a str and its expiry")),
+        },
+    };
+    Ok(Token::new(token, expires.map(|expires| moment(&expires)).transpose()?))
+}
+
+/// Returns an expiry: a datetime, or a number of seconds or milliseconds since 1970.
+fn moment(expires: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
+    match expires.extract::<f64>() {
+        Ok(number) if number < MILLISECONDS => Ok((number * 1000.0) as Timestamp),
+        Ok(number) => Ok(number as Timestamp),
+        Err(_) => convert::timestamp(expires),
+    }
+}

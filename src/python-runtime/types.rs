@@ -1,0 +1,85 @@
+//! Creates the named tuples that `strandline/types.py` defines.
+
+use std::collections::HashMap;
+
+use pyo3::call::PyCallArgs;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
+use strandline_network::offsets::CommittedOffset;
+
+/// Creates a tuple of the class with this name.
+pub fn tuple<'py>(py: Python<'py>, class: &str, fields: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
+    py.import("strandline.types")?.getattr(class)?.call1(fields)
+}
+
+/// Returns the epoch; `None` if the broker did not return it.
+pub fn epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+    (epoch >= 0).then_some(epoch)
+}
+
+/// Converts a partition.
+pub fn partition<'py>(py: Python<'py>, partition: &TopicPartition) -> PyResult<Bound<'py, PyAny>> {
+    tuple(py, "TopicPartition", (&partition.topic, partition.partition))
+}
+
+/// Returns a sorted list of partitions.
+pub fn partitions<'py>(py: Python<'py>, partitions: &[TopicPartition]) -> PyResult<Bound<'py, PyList>> {
+    let mut sorted: Vec<_> = partitions.iter().collect();
+    sorted.sort();
+    PyList::new(py, sorted.into_iter().map(|one| partition(py, one)).collect::<PyResult<Vec<_>>>()?)
+}
+
+/// Converts a committed offset.
+pub fn committed<'py>(py: Python<'py>, committed: &CommittedOffset) -> PyResult<Bound<'py, PyAny>> {
+    tuple(py, "CommittedOffset", (committed.offset, &committed.metadata, epoch(committed.leader_epoch)))
+}
+
+/// Returns a dict by partition, in the order of the partitions.
+pub fn by_partition<'py, T>(
+    py: Python<'py>,
+    values: &HashMap<TopicPartition, T>,
+    mut value: impl FnMut(&T) -> PyResult<Bound<'py, PyAny>>,
+) -> PyResult<Bound<'py, PyDict>> {
+    let mut sorted: Vec<_> = values.iter().collect();
+    sorted.sort_by_key(|(name, _)| *name);
+    let dict = PyDict::new(py);
+    for (name, found) in sorted {
+        dict.set_item(partition(py, name)?, value(found)?)?;
+    }
+    Ok(dict)
+}
+
+/// A partition in an argument: a `TopicPartition` or any (topic, partition) pair.
+#[derive(PartialEq, Eq, Hash)]
+pub struct Named(pub TopicPartition);
+
+impl<'py> FromPyObject<'_, 'py> for Named {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Named> {
+        let (topic, partition): (String, i32) = object.extract()?;
+        Ok(Named(TopicPartition { topic, partition }))
+    }
+}
+
+/// Converts a list of arguments to partitions.
+pub fn names(named: Vec<Named>) -> Vec<TopicPartition> {
+    named.into_iter().map(|named| named.0).collect()
+}
+
+/// An offset to commit: a number, or a `CommittedOffset`.
+pub struct Commit(pub CommittedOffset);
+
+impl<'py> FromPyObject<'_, 'py> for Commit {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Commit> {
+        if object.hasattr("__index__")? {
+            let offset: Offset = object.extract()?;
+            return Ok(Commit(CommittedOffset::new(offset)));
+        }
+        let (offset, metadata, epoch): (Offset, String, Option<LeaderEpoch>) = object.extract()?;
+        Ok(Commit(CommittedOffset { offset, metadata, leader_epoch: epoch.unwrap_or(-1) }))
+    }
+}

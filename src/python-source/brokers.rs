@@ -1,0 +1,134 @@
+//! The brokers of a cluster, which stop with the cluster or with the interpreter.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use strandline_cluster::{Access, LocalCluster};
+use strandline_common::ids::NodeId;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::{Close, Closing};
+
+use crate::temporary::TemporaryDir;
+use crate::time::Time;
+
+/// The data of a cluster that is deleted when the cluster is closed.
+pub struct Temporary {
+    dir: TemporaryDir,
+    /// Whether its remote segments and tables are deleted too.
+    is_fork: bool,
+}
+
+/// The brokers of a cluster on this machine.
+pub struct Brokers {
+    /// The running brokers.
+    pub local: Arc<LocalCluster>,
+    /// Dropped, and so deleted, once the brokers have stopped.
+    temporary: Mutex<Option<Temporary>>,
+    /// The folder with the data of all brokers.
+    pub data_dir: PathBuf,
+    /// The certificates and users of the cluster.
+    pub access: Access,
+    pub(crate) time: Time,
+    /// The faults that refuse requests, each with its broker.
+    pub refusals: Mutex<Vec<(NodeId, u64)>>,
+    closed: AtomicBool,
+}
+
+impl Brokers {
+    /// Holds the brokers of a cluster that has started.
+    pub fn new(
+        local: Arc<LocalCluster>,
+        temporary: Option<TemporaryDir>,
+        data_dir: PathBuf,
+        access: Access,
+        time: Time,
+    ) -> PyResult<Arc<Brokers>> {
+        let temporary = temporary.map(|dir| Temporary { dir, is_fork: false });
+        let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
+        let brokers =
+            Arc::new(Brokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
+        runtime::close_at_exit(&brokers)?;
+        Ok(brokers)
+    }
+
+    /// Lets a temporary cluster delete what it has in the object store when it is closed.
+    pub fn mark_as_fork(&self) {
+        if let Some(temporary) = self.temporary.lock().as_mut() {
+            temporary.is_fork = true;
+        }
+    }
+
+    /// What a client needs to connect.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// The folder with the data.
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Returns whether the cluster was closed.
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// Returns the clock that the brokers use.
+    pub fn time(&self) -> &Time {
+        &self.time
+    }
+
+    /// Returns the brokers themselves.
+    pub fn local(&self) -> &Arc<LocalCluster> {
+        &self.local
+    }
+
+    /// Stops the brokers, then deletes a temporary data dir.
+    pub async fn stop(local: Arc<LocalCluster>, temporary: Option<Temporary>) -> Result<(), String> {
+        let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
+            true => local.discard().await,
+            false => local.stop_all().await,
+        };
+        let stopped = stopped.map_err(|error| error.to_string());
+        // Deleting files may wait for the disk.
+        let deleted =
+            tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
+        stopped?;
+        deleted.map_err(|error| error.to_string())?.map_err(|error| format!("the temporary data dir stays: {error}"))
+    }
+
+    /// Returns the brokers and the temporary data dir to close, on the first call only.
+    pub fn take(&self) -> Option<(Arc<LocalCluster>, Option<Temporary>)> {
+        let first = !self.closed.swap(true, Ordering::AcqRel);
+        first.then(|| (self.local.clone(), self.temporary.lock().take()))
+    }
+}
+
+impl Close for Brokers {
+    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+        let taken = self.take();
+        Box::pin(async move {
+            let Some((local, temporary)) = taken else { return };
+            if let Err(error) = Brokers::stop(local, temporary).await {
+                tracing::error!("closing the cluster: {error}");
+            }
+        })
+    }
+
+    fn is_broker(&self) -> bool {
+        true
+    }
+}
+
+impl Drop for Brokers {
+    fn drop(&mut self) {
+        let Some((local, temporary)) = self.take() else { return };
+        if let Some(handle) = runtime::running() {
+            handle.spawn(Brokers::stop(local, temporary));
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The settings of clients, in the forms in which Python programs have them: keywords, a dict that other clients take too,
+//! the path of a properties file, an `ssl.SSLContext`.
+
+use std::ops::Deref;
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyString};
+use strandline_config::adopt::{Adopted, Origin, adopt, is_foreign};
+use strandline_config::{Scope, properties};
+use strandline_python_runtime::convert::is_provider;
+use strandline_python_runtime::{convert, errors};
+use strandline_security::files;
+
+/// The argument `config` of a client: a dict, or the content of a properties file.
+pub struct Config<'py>(Bound<'py, PyDict>);
+
+impl<'py> Deref for Config<'py> {
+    type Target = Bound<'py, PyDict>;
+
+    fn deref(&self) -> &Bound<'py, PyDict> {
+        &self.0
+    }
+}
+
+impl<'py> FromPyObject<'_, 'py> for Config<'py> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Config<'py>> {
+        if let Ok(dict) = object.cast::<PyDict>() {
+            return Ok(Config(dict.to_owned()));
+        }
+        if !object.is_instance_of::<PyString>() && !object.hasattr("__fspath__")? {
+            let kind = object.get_type().name()?;
+            return Err(PyTypeError::new_err(format!(
+                "config is {kind}: it must be a dict, or the path of a properties file"
+            )));
+        }
+        let path = object.str()?;
+        let path = path.to_str()?;
+        let bytes = files::read("config", path).map_err(|error| errors::invalid(error.to_string()))?;
+        let pairs = properties::read(&bytes).map_err(|error| errors::invalid(format!("config is {path}: {error}")))?;
+        let dict = PyDict::new(object.py());
+        pairs.into_iter().try_for_each(|(name, value)| dict.set_item(name, value))?;
+        Ok(Config(dict))
+    }
+}
+
+/// Returns the settings of a client of this scope; [`Scope::Client`] means all clients together. Keywords override
+/// `config`, and `None` counts as not given.
+pub(crate) fn adopted(
+    scope: Scope,
+    config: Option<&Bound<'_, PyDict>>,
+    keywords: Option<&Bound<'_, PyDict>>,
+) -> PyResult<Adopted> {
+    let (mut shared, mut own) = (Vec::new(), Vec::new());
+    for (name, value) in config.into_iter().flatten() {
+        push(&mut shared, &name, &value)?;
+    }
+    for (name, value) in keywords.into_iter().flatten() {
+        // A name with a dot comes from the dict of another client: connect(**config).
+        let is_shared = name.cast::<PyString>()?.to_str()?.contains('.');
+        push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
+    }
+    let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
+    let (mut adopted, own) = (adopt(Origin::Shared, shared)?, adopt(Origin::Own, own)?);
+    adopted.pairs.extend(own.pairs);
+    adopted.notices.extend(own.notices);
+    Ok(adopted)
+}
+
+fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
+    let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("the keys of config must be str"))?;
+    let name = name.to_str()?.replace('_', ".");
+    if value.is_none() || is_provider(&name) {
+        return Ok(());
+    }
+    if name == "ssl.context" {
+        pairs.extend(context(value)?);
+        return Ok(());
+    }
+    if name.ends_with("serializer") && value.is_callable() {
+        let does = if name.ends_with("deserializer") { "messages have bytes" } else { "send takes bytes or str" };
+        return Err(errors::invalid(format!(
+            "{} is a function: {does} here, so call it yourself",
+            name.replace('.', "_")
+        )));
+    }
+    let text = match is_foreign(&name) {
+        // Only its name matters: it may be a callback or a class.
+        Some(_) => String::new(),
+        None => convert::config_value(&name, value)?,
+    };
+    pairs.push((name, text));
+    Ok(())
+}
+
+/// Returns the settings in an `ssl.SSLContext`, as far as it shows them: not the own certificate.
+fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+    let ssl = context.py().import("ssl")?;
+    if !context.is_instance(&ssl.getattr("SSLContext")?)? {
+        let kind = context.get_type().name()?;
+        return Err(PyTypeError::new_err(format!("ssl_context is {kind}: it must be an ssl.SSLContext")));
+    }
+    let mut pairs = Vec::new();
+    let mut set = |name: &str, value: &str| pairs.push((name.to_owned(), value.to_owned()));
+    let mut authorities = String::new();
+    for der in context.call_method1("get_ca_certs", (true,))?.try_iter()? {
+        authorities += ssl.call_method1("DER_cert_to_PEM_cert", (der?,))?.cast::<PyString>()?.to_str()?;
+    }
+    // Without any, the system's CAs are trusted.
+    if !authorities.is_empty() {
+        set("ssl.truststore.certificates", &authorities);
+    }
+    if !context.getattr("check_hostname")?.is_truthy()? {
+        set("ssl.endpoint.identification.algorithm", "none");
+    }
+    if context.getattr("verify_mode")?.eq(ssl.getattr("CERT_NONE")?)? {
+        set("enable.ssl.certificate.verification", "false");
+    }
+    Ok(pairs)
+}

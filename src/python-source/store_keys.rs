@@ -1,0 +1,47 @@
+//! The config keys with which a client reads remote segments from the object store.
+
+use std::path::Path;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use strandline_cluster::LocalCluster;
+use strandline_store::{Options, Store, StoreError};
+use strandline_tiered::Files;
+
+/// The names of a client's settings for the object store of its cluster. Kafka's clients have none.
+const URL: &str = "object.store.url";
+const OPTION: &str = "object.store.option.";
+
+/// Returns the settings of a client whose cluster has remote records in the store at `url`, or in a folder.
+pub fn client_keys(url: &str, options: impl IntoIterator<Item = (String, String)>) -> PyResult<Vec<(String, String)>> {
+    // Another process may have another working directory.
+    let url = match url.contains("://") {
+        true => url.to_owned(),
+        false => std::path::absolute(Path::new(url))?.display().to_string(),
+    };
+    let options = options.into_iter().map(|(name, value)| (format!("{OPTION}{name}"), value));
+    Ok([(URL.to_owned(), url)].into_iter().chain(options).collect())
+}
+
+/// Parses the options of a store from a broker's config.
+pub fn options(text: &str) -> PyResult<Vec<(String, String)>> {
+    strandline_store::parse(text).map(Options::into_pairs).map_err(invalid)
+}
+
+/// Opens the store that a client's settings name, if there is one.
+pub(crate) fn of_client(config: &[(String, String)]) -> PyResult<Option<Files>> {
+    let Some((_, url)) = config.iter().find(|(name, _)| name == URL) else { return Ok(None) };
+    let option = |(name, value): &(String, String)| Some((name.strip_prefix(OPTION)?.to_owned(), value.clone()));
+    let store = Store::open(url, &config.iter().filter_map(option).collect()).map_err(invalid)?;
+    Ok(Some(Files::new(store)))
+}
+
+/// Gives the client's access to a store the current options of the cluster's brokers.
+pub(crate) fn use_keys_of(cluster: &LocalCluster, files: &Files) -> PyResult<()> {
+    let Some((_, options)) = cluster.store_of_remote_segments() else { return Ok(()) };
+    strandline_store::parse(&options).and_then(|options| files.store().set_options(&options)).map_err(invalid)
+}
+
+pub(crate) fn invalid(error: StoreError) -> PyErr {
+    PyValueError::new_err(error.to_string())
+}

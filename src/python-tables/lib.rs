@@ -1,0 +1,15 @@
+//! Topics as tables: scans and streams of a cluster, a data dir or an object store, and Arrow data from and for Python.
+
+pub mod arrow_input;
+pub mod batches;
+pub(crate) mod capsules;
+pub mod data_dir;
+pub(crate) mod null_columns;
+pub mod origin;
+pub(crate) mod pickling;
+pub mod position;
+pub mod scan;
+pub mod scannable;
+pub(crate) mod store_logs;
+pub mod stream;
+pub mod table_spec;
