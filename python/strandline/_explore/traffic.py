@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import dropwhile
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._explore.schedule import COMMITS, WRITES, Commit, Nth
 
@@ -45,7 +46,7 @@ class Traffic:
         self._requests: dict[int, list[Request]] = {}
         # When each group was first and last named in a request.
         self._used: dict[str, tuple[float, float]] = {}
-        self._fetches: list[float] = []
+        self._fetches: list[Request] = []
         self._fetched: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
         self._news: set[tuple[object, ...]] = set()
@@ -63,7 +64,7 @@ class Traffic:
         for number, parts in requests.items():
             if parts[0].client_id != EXPLORER and self._requests.get(number) != parts:
                 if number not in self._requests and parts[0].api in _FETCHES:
-                    self._fetches.append(moment(parts[0]))
+                    self._fetches.append(parts[0])
                 self._requests[number] = parts
                 for row in parts:
                     self._note(row)
@@ -130,7 +131,21 @@ class Traffic:
 
     def first_fetch(self, since: float) -> float | None:
         """Return when the program first fetched after this time."""
-        return next((time for time in self._fetches if time >= since), None)
+        fetch = self._first_fetch(since)
+        return None if fetch is None else moment(fetch)
+
+    def _first_fetch(self, since: float) -> Request | None:
+        return next((row for row in self._fetches if moment(row) >= since), None)
+
+    def events_after_fetch(self, since: float, events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Return the events of the instance that started at `since`, from its first fetch on.
+
+        A record can only come from a fetch, so all events from the first record on count, whatever their times are.
+        An earlier event is left out only if it precedes the whole millisecond in which the fetch arrived.
+        """
+        fetch = self._first_fetch(since)
+        earliest = 0.0 if fetch is None else fetch.time / 1000
+        return list(dropwhile(lambda event: event["event"] != "poll" and event["time"] < earliest, events))
 
     def first_commit(self) -> float | None:
         """Return when the program first committed an offset after a record, outside a transaction."""
@@ -141,16 +156,21 @@ class Traffic:
         return any(row.api == "OffsetCommit" and row.offset and moment(row) > since for row in self.writes())
 
     def points(self, since: float, until: float) -> list[tuple[float, Point]]:
-        """Return the requests of the instance that ran between these times as points, each with its time."""
+        """Return the requests of the instance that ran between these times as points, each with its time.
+
+        Only requests after its first fetch are points. The broker's numbers give that order, because requests in the
+        same millisecond have the same time.
+        """
+        fetch = self._first_fetch(since)
         counts: Counter[str] = Counter()
-        points: dict[Point, float] = {}
+        points: dict[Point, Request] = {}
         for parts in self._requests.values():
-            api, time = parts[0].api, moment(parts[0])
-            if api not in WRITES or not since <= time < until:
+            api = parts[0].api
+            if api not in WRITES or not since <= moment(parts[0]) < until:
                 continue
             counts[api] += 1
             if api not in COMMITS:
-                points[Nth(api, counts[api])] = time
+                points[Nth(api, counts[api])] = parts[0]
                 continue
             commits = (
                 Commit(api, row.topic, row.partition, row.offset)
@@ -158,5 +178,5 @@ class Traffic:
                 if row.topic is not None and row.partition is not None and row.offset
             )
             if new := next((commit for commit in commits if commit not in points), None):
-                points[new] = time
-        return [(time, point) for point, time in points.items()]
+                points[new] = parts[0]
+        return [(moment(row), point) for point, row in points.items() if fetch is None or row.number > fetch.number]

@@ -457,11 +457,10 @@ class Trial:
         points = self._traffic.points(instance.started, until)
         points += [
             (event["time"], Line(event["file"], event["line"], event["number"], event["has_record"]))
-            for event in instance.events
+            for event in self._traffic.events_after_fetch(instance.started, instance.events)
             if event["event"] == "line"
         ]
-        since = max(self._last_fault, self._traffic.first_fetch(instance.started) or 0.0)
-        return [point for when, point in sorted(points, key=lambda timed: timed[0]) if when > since]
+        return [point for when, point in sorted(points, key=lambda timed: timed[0]) if when > self._last_fault]
 
     def _explain(self, reason: str) -> str:
         """Return why the run is stuck, with the offsets, the stack and the output of the program."""

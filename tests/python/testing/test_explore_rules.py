@@ -221,3 +221,24 @@ def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
     assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"second"}
     traffic.add([row(4, "OffsetFetch", group_id="fixed")])
     assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"fixed", "second"}
+
+
+@pytest.mark.parametrize("time", [0.9, 1.0, 1.0005, 1.1])
+def test_the_lines_after_a_record_follow_the_first_fetch_whatever_their_time_is(time: float) -> None:
+    traffic = Traffic()
+    traffic.add([row(1, "Fetch", records=1)])
+    work = [{"event": "poll", "time": time}, {"event": "line", "time": time}]
+    assert traffic.events_after_fetch(0, [{"event": "line", "time": 0.5}, *work]) == work
+
+
+def test_a_line_in_the_millisecond_of_the_first_fetch_may_be_its_effect() -> None:
+    traffic = Traffic()
+    traffic.add([row(1, "Fetch", records=1)])
+    lines = [{"event": "line", "time": time} for time in (0.9999, 1.0001, 1.1)]
+    assert traffic.events_after_fetch(0, lines) == lines[1:]
+
+
+def test_the_requests_in_the_millisecond_of_the_first_fetch_keep_their_order() -> None:
+    traffic = Traffic()
+    traffic.add([row(number, api, time=1000) for number, api in enumerate(["Produce", "Fetch", "Produce"])])
+    assert [point for _, point in traffic.points(0, 9)] == [Nth("Produce", 2)]
