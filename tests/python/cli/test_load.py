@@ -208,3 +208,12 @@ def test_parquet_on_stdout_is_complete_or_unreadable(
     done = command("scan", *written, "--limit", "1")
     assert done.returncode == 0
     assert pq.read_table(pa.BufferReader(done.stdout))["a"].to_pylist() == [1]
+
+
+def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+    file = tmp_path / "people.csv"
+    file.write_text('name,id\n "Lee, Ann" ,1\n\t"Bo ""B""\nBerg",2\n "Hi" she said,3\n"a, ""b""",4\n 5" nail, "5"')
+    command = [sys.executable, "-m", "strandline", "load", topic.name, str(file), "-b", cluster.bootstrap_servers]
+    subprocess.run(command, check=True, capture_output=True)
+    names = ["Lee, Ann", 'Bo "B"\nBerg', ' "Hi" she said', 'a, "b"', ' 5" nail']
+    assert topic.to_polars(value="json", columns=["id", "name"]).rows() == list(enumerate(names, 1))

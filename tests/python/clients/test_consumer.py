@@ -9,6 +9,7 @@ import pytest
 import strandline as sl
 from strandline import TopicPartition
 from strandline.types import CommittedOffset, OffsetAndTimestamp
+from support.waiting import until
 
 EARLY = {"auto_offset_reset": "earliest"}
 
@@ -317,3 +318,37 @@ def test_messages_can_be_compared_and_outlive_their_consumer(cluster: sl.Cluster
     assert repr(messages[0]) == (
         f"Message(topic='{topic.name}', partition=0, offset=0, timestamp=1000000, key=None, value=b'0')"
     )
+
+
+@pytest.mark.parametrize("reset", ["earliest", "none"])
+def test_a_position_is_not_used_in_a_topic_that_was_created_again(
+    cluster: sl.Cluster, topic: sl.Topic, reset: str
+) -> None:
+    def fill(values: str) -> None:
+        with cluster.producer() as producer:
+            for value in values:
+                producer.send(topic.name, value)
+
+    def read(count: int) -> str:
+        values: list[bytes] = []
+        until(
+            "they arrive", lambda: values.extend(it.value for it in consumer.poll(timeout=0.1)) or len(values) >= count
+        )
+        return b"".join(values).decode()
+
+    fill("abc")
+    name = sl.TopicPartition(topic.name, 0)
+    with cluster.consumer(auto_offset_reset=reset, allow_auto_create_topics=False) as consumer:
+        consumer.assign([name])
+        consumer.seek(name, 0)
+        assert read(3) == "abc"
+        consumer.pause([name])
+        cluster.admin().delete_topics([topic.name])
+        cluster.create_topic(topic.name)
+        fill("vwxyz")
+        consumer.resume([name])
+        if reset == "none":
+            with pytest.raises(sl.KafkaError, match=topic.name):
+                read(1)
+            consumer.seek(name, 0)
+        assert read(5) == "vwxyz"

@@ -1,6 +1,7 @@
 """Kafka's errors as exceptions."""
 
 import pickle
+import re
 
 import pytest
 
@@ -55,3 +56,33 @@ def test_an_unreachable_cluster_is_a_network_error() -> None:
         producer.send("t", b"v")
     assert isinstance(caught.value, OSError)
     assert caught.value.retriable
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("consumer.poll(1.0)", "poll(timeout=1.0)"),
+        ("consumer.poll(0)", "poll(timeout=0)"),
+        ("consumer.consume(10, 1.0)", "poll(max_records="),
+        ("consumer.topics()", "list_topics()"),
+        ("consumer.get_watermark_offsets(None)", "end_offsets("),
+        ("producer.produce('t', b'v')", "send(topic, value"),
+        ("producer.poll(0)", "in the background"),
+        ("producer.init_transactions()", "producer.transaction()"),
+        ("producer.send(topic.name, b'v').get(timeout=10)", "result(timeout="),
+        ("producer.send(topic.name, key=7)", "str(7)"),
+        ("message.error()", "message.value, without ()"),
+        ("topic.scan().groupby('key')", "to_pandas()"),
+        ("topic.scan().shape", "to_pandas()"),
+        ("topic.scan().collect()", "to_polars()"),
+        ("topic.scan().to_csv('t.csv')", "headers=False"),
+        ("topic.columns", "scan().columns"),
+    ],
+)
+def test_a_line_from_another_tutorial_says_what_to_write(
+    cluster: sl.Cluster, topic: sl.Topic, line: str, advice: str
+) -> None:
+    with cluster.producer() as producer, cluster.consumer(topic.name) as consumer:
+        names = {"producer": producer, "consumer": consumer, "topic": topic, "message": sl.Message("t", 0, 0)}
+        with pytest.raises((AttributeError, TypeError, sl.KafkaError), match=re.escape(advice)):
+            eval(line, names)

@@ -218,3 +218,18 @@ def test_open_transactions_are_found_and_aborted(cluster: sl.Cluster) -> None:
         admin.abort_transaction("nobody")
     with pytest.raises(errors.InvalidRequestError, match="Running is not a state"):
         admin.list_transactions(["Running"])
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_replaced_producer_is_fenced_when_it_sends_offsets(
+    cluster: sl.Cluster, topic: sl.Topic, has_written: bool
+) -> None:
+    old, new = (cluster.producer(transactional_id=topic.name) for _ in range(2))
+    with old, new, cluster.consumer(group_id=topic.name, enable_auto_commit=False) as group:
+        with pytest.raises(sl.errors.ProducerFencedError), old.transaction() as transaction:  # noqa: PT012
+            if has_written:
+                old.send(topic.name, "v").result()
+            with new.transaction():
+                pass
+            transaction.send_offsets(group, {(topic.name, 0): 0})
+        assert topic.scan().count() == 0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import confluent_kafka
 import pytest
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaAdminClient, TopicPartition
 
 import strandline as sl
@@ -247,32 +247,6 @@ def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(tmp_path: Path, 
             hangs.unlink()
         wait(created.values(), 60)
         cluster.wait_healthy()
-
-
-def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: sl.Cluster) -> None:
-    values = [b"%d" % number * 10_000 for number in range(10)]
-    values[4] = b"x" * 2_000_000
-    config = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": 25_000}
-    cluster.admin().create_topic("dlq.sized-jobs", config=config)
-    group = {"errors.deadletterqueue.topic.name": "dlq.sized-jobs", "errors.deadletterqueue.copy.record.enable": "true"}
-    entries = [ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET) for key, value in group.items()]
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
-    [change] = admin.incremental_alter_configs(
-        [ConfigResource("group", "sized-jobs", incremental_configs=entries)]
-    ).values()
-    change.result()
-    # All jobs are in one batch.
-    sizes = {"max_request_size": 4_000_000, "batch_size": 3_000_000, "linger_ms": 60_000}
-    with cluster.producer(compression_type="gzip", **sizes) as producer:
-        for value in values:
-            producer.send("sized-jobs", value)
-    with cluster.queue("sized-jobs", group_id="sized-jobs") as queue:
-        for job in [queue.next(timeout=30) for _ in values]:
-            job.reject()
-    letters: list[sl.Message] = []
-    with cluster.consumer("dlq.sized-jobs", auto_offset_reset="earliest") as consumer:
-        until("all dead letters are there", lambda: letters.extend(consumer.poll(timeout=1)) or len(letters) == 10)
-    assert sorted(letter.value or b"" for letter in letters) == [b"", *values[:4], *values[5:]]
 
 
 def send_batch(cluster: sl.Cluster, node: int, sequence: int) -> tuple[int, int]:

@@ -112,3 +112,9 @@ def test_the_pages_link_to_each_other_and_to_files_that_exist() -> None:
             assert (page.parent / target).exists(), f"{page.name}: {target}"
     listed = set(re.findall(r"\]\(docs/([\w-]+\.md)\)", PAGES[0].read_text()))
     assert listed == {page.name for page in PAGES[1:]}
+
+
+def test_the_extra_in_readme_has_what_its_example_needs() -> None:
+    [extra] = re.findall(r"pip install '\.\[(\w+)\]'", (ROOT / "README.md").read_text())
+    [packages] = re.findall(rf"^{extra} = (.*)", (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
+    assert {"pandas", "pyarrow"} <= set(re.findall(r'"(\w+)', packages))

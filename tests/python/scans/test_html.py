@@ -198,3 +198,19 @@ def test_a_repr_gives_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> N
         assert shown(client) == (repr(client), [], "")
         topic = client.topic("t")
         assert shown(topic) == ("Topic 't': no answer within 2 s", [], "")
+
+
+def test_topics_and_scans_show_rows_and_types(twenty: sl.Topic) -> None:
+    scan = twenty.scan(value="json", columns=["n", "to"])
+    for thing in (twenty, scan, scan.head()):
+        html = thing._repr_html_()
+        assert "<td>int64</td><td>string</td>" in html
+        assert html.count("<td>&lt;IAH&gt;</td>") == 5
+    assert repr(scan.head(1)) == "n      to\nint64  string\n0      <IAH>"
+    assert len(twenty.to_pandas()) == twenty.to_polars(value="json").height == 20
+
+
+def test_a_cluster_names_its_registry_and_catalog() -> None:
+    with sl.Cluster(schema_registry=True, iceberg=True) as cluster:
+        assert f"schema registry at {cluster.schema_registry_url}" in cluster._repr_html_()
+        assert f"Iceberg catalog at {cluster.iceberg_catalog_url}" in cluster._repr_html_()

@@ -8,6 +8,7 @@ import uuid
 import warnings
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pandas as pd
 import polars as pl
@@ -258,3 +259,60 @@ def test_a_parquet_file_is_complete_or_what_it_was(sent: Callable[..., sl.Topic]
         == 1
     )
     assert pq.read_metadata(tmp_path / "b.parquet").num_rows == 1
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_field_called_value_can_be_named(topic: sl.Topic, put: Callable[..., None]) -> None:
+    row = {"sensor": "a", "value": 3}
+    with topic.stream(value="json", columns=list(row), max_wait=0) as stream:
+        put({**row, "timestamp": 1})
+        assert stream.poll(60).to_pylist() == [row]
+    assert topic.to_pyarrow(value="json", columns=list(row)).to_pylist() == [row]
+    assert topic.scan(value="json", columns=["value"]).columns == ["sensor", "value", "timestamp"]
+    every = topic.scan(value="json").columns
+    assert topic.scan(value="json", columns=every).columns == every
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_field_keeps_its_prefix_only_beside_the_column_of_its_name(topic: sl.Topic, put: Callable[..., None]) -> None:
+    put({"timestamp": 1})
+    assert topic.scan(value="json", columns=["value.timestamp"]).columns == ["timestamp"]
+    both = ["timestamp", "value.timestamp"]
+    assert topic.scan(value="json", columns=both).columns == both
+
+
+def test_names_that_would_become_one_are_reported(topic: sl.Topic, producer: sl.Producer) -> None:
+    with pytest.raises(ValueError, match="two fields are named '1'"):
+        producer.send_table(topic.name, [{1: "a", "1": "b"}])
+    producer.send(topic.name, {"Key": 1}).result()
+    with pytest.warns(UserWarning, match="Key means the column key"):
+        topic.scan(value="json").to_duckdb()
+
+
+@pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [1]), ({"a": None}, {"a": True})])
+def test_a_value_that_becomes_text_is_reported(topic: sl.Topic, producer: sl.Producer, usual: Any, rare: Any) -> None:
+    producer.send_table(topic.name, [{"id": n, "x": rare if n == 777 else usual} for n in range(3_000)])
+    with pytest.warns(UserWarning, match="column x had no value"):
+        list(topic.scan(value="json").to_batches())
+    with pytest.warns(UserWarning, match="column x had no value"):
+        pa.table(topic.scan(value="json"))
+    with (
+        topic.stream(777, value="json", max_wait=0) as stream,
+        pytest.warns(UserWarning, match="column x"),
+    ):
+        next(stream)
+
+
+def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer() as producer:
+        for n in range(4000):
+            producer.send(topic.name, '{"a":1,"rare":5}' if n == 1000 else '{"a":1}')
+    scan = topic.scan(value="json")
+    assert "rare" not in scan.columns
+    for named in (topic.scan(value="json", columns=["rare"]), scan.select(["rare"]), scan.drop("a"), scan.drop("key")):
+        assert named.to_polars()["rare"].drop_nulls().to_list() == [5]
+    assert topic.scan(2000, value="json", columns=["rare"]).to_polars()["rare"].null_count() == 2000
+    with pytest.raises(ValueError, match=r'no column "other".*rare'):
+        topic.scan(value="json", columns=["other"])
+    with pytest.warns(UserWarning, match=r"rare \(1 record\)"):
+        scan.to_duckdb().filter("a = 1").fetchall()

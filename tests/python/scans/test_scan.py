@@ -317,3 +317,12 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
                 assert (type(mine), repr(mine)) == (type(other), repr(other))
     # All rows share one empty array, so it must be read-only.
     assert not topic.scan(start=1).to_pandas().headers[0].flags.writeable
+
+
+def test_a_frame_without_headers_is_written_and_deduplicated(twenty: sl.Topic) -> None:
+    whole = twenty.scan(key="utf8", value="json")
+    for scan in (twenty.scan(key="utf8", value="json", headers=False), whole.drop("headers")):
+        assert scan.to_polars().write_csv().startswith("partition,offset,timestamp,key,n,to\n")
+        assert len(scan.to_pandas().drop_duplicates()) == 20
+    with pytest.raises(ValueError, match='no column "header"'):
+        whole.drop("header")

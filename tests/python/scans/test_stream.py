@@ -5,7 +5,7 @@ import itertools
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pyarrow as pa
 import pytest
@@ -13,12 +13,6 @@ import pytest
 import strandline as sl
 
 GROUPS = itertools.count()
-
-
-@pytest.fixture
-def producer(cluster: sl.Cluster) -> Iterator[sl.Producer]:
-    with cluster.producer() as producer:
-        yield producer
 
 
 @pytest.fixture
@@ -353,3 +347,34 @@ def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
         with pytest.raises(sl.errors.InvalidRequestError, match=r"group\.id is not set"):
             stream.commit()
         assert repr(stream) == f"<Stream of '{topic.name}': partition, offset, timestamp, key, value, headers>"
+
+
+@pytest.mark.parametrize("columns", [None, ["b", "offset"]])
+def test_a_stream_of_an_empty_topic_waits_for_its_fields(
+    cluster: sl.Cluster, topic: sl.Topic, columns: list[str] | None
+) -> None:
+    with topic.stream(value="json", columns=columns, max_wait=0) as stream, cluster.producer() as producer:
+        assert stream.poll(0) is None
+        for number in range(2):
+            producer.send(topic.name, {"a": "x", "b": number}).result()
+            batch = next(stream)
+            assert (batch["b"].to_pylist(), batch.schema) == ([number], stream.schema)
+        assert stream.columns == (columns or ["partition", "offset", "timestamp", "key", "a", "b", "headers"])
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Callable[..., None]) -> None:
+    with topic.stream(value="json", columns=["a"], max_wait=0) as stream:
+        for value in ({"b": 1}, {"a": 2}):
+            put(value)
+            assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Callable[..., None]) -> None:
+    with topic.stream(value="json", columns=["a", "b"], max_wait=0) as stream:
+        put({"b": 1})
+        stream.poll(60)
+        put({"a": 2})
+        with pytest.warns(UserWarning, match="column a .* give a schema"):
+            stream.poll(60)

@@ -1,37 +1,24 @@
-"""A value with a schema is read exactly, or is an error: unions, versions, large numbers, Debezium."""
+"""A value with a schema is read exactly, or is an error: unions, versions and large numbers."""
 
 from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Iterator
-from datetime import date, datetime, time, timezone
+from datetime import datetime, timezone
 from decimal import Decimal
 from typing import Any
 
 import duckdb
+import pandas as pd
 import pytest
 from google.protobuf import descriptor_pb2
 
 import strandline as sl
-from support.schemas import Subject, avro, logical, record
+from support.schemas import Subject, logical, record
 
 UTC = timezone.utc
 PLACED, PAID = record("Placed", item="string"), record("Paid", method="string")
 PROTO3 = 'syntax = "proto3"; import "google/protobuf/timestamp.proto"; '
-
-
-@pytest.fixture(scope="module")
-def new() -> Iterator[Callable[[], Subject]]:
-    """Create topics in a cluster with a registry."""
-    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
-        yield lambda: Subject(cluster, producer)
-
-
-@pytest.fixture
-def topic(new: Callable[[], Subject]) -> Subject:
-    """A new topic."""
-    return new()
 
 
 def test_a_union_of_events_has_a_column_for_each(topic: Subject) -> None:
@@ -214,86 +201,6 @@ def test_pieces_oneofs_and_extensions_are_read_as_by_protobuf(topic: Subject) ->
     assert topic.rows() == [{"cash": None, "card": 2, "to": {"a": 3, "b": 4}, "[extra]": {"x": 5}}]
 
 
-def change(after: Any, op: str = "c", **more: Any) -> dict[str, Any]:
-    """Return a change of Debezium."""
-    return {"before": None, "after": after, "op": op, "source": {"ts_ms": 0}, **more}
-
-
-def test_changes_with_schemas_and_no_registry_are_no_rows_of_nulls(topic: Subject) -> None:
-    topic.send_avro(record("Envelope", after=record("Row", id="int"), op="string"), change({"id": 1}))
-    with sl.connect(topic.cluster.bootstrap_servers) as client, pytest.raises(sl.KafkaError, match="schema_registry="):
-        client.topic(topic.topic).scan(value="debezium", errors="null")
-
-
-CONNECT = [
-    ("price", "bytes", "org.apache.kafka.connect.data.Decimal", "BAg=", Decimal("10.32")),
-    ("day", "int32", "io.debezium.time.Date", 19723, date(2024, 1, 1)),
-    ("at", "int64", "io.debezium.time.MicroTimestamp", 1704067200000001, datetime(2024, 1, 1, 0, 0, 0, 1)),
-    ("opens", "int64", "io.debezium.time.MicroTime", 3_600_000_001, time(1, 0, 0, 1)),
-    ("raw", "bytes", None, "AP8=", b"\0\xff"),
-    ("ratio", "double", None, "Infinity", float("inf")),
-]
-
-
-@pytest.mark.parametrize("is_registered", [False, True])
-def test_changes_in_json_have_the_types_of_their_schema(topic: Subject, is_registered: bool) -> None:
-    payload = change({name: sent for name, _, _, sent, _ in CONNECT})
-    if is_registered:
-        kinds = {
-            name: {"title": title, "connect.type": kind, "connect.parameters": {"scale": "2"}}
-            for name, kind, title, *_ in CONNECT
-        }
-        row = {"oneOf": [{"type": "null"}, {"type": "object", "properties": kinds}]}
-        schema = {"type": "object", "properties": {"before": row, "after": row, "op": {"type": "string"}}}
-        topic.send(topic.register(schema, "JSON"), json.dumps(payload).encode(), b"null")
-    else:
-        fields = [
-            {"field": name, "type": kind, "name": title, "parameters": {"scale": "2"}}
-            for name, kind, title, *_ in CONNECT
-        ]
-        schema = {"type": "struct", "fields": [{"field": "after", "type": "struct", "fields": fields}]}
-        topic.send_json({"schema": schema, "payload": payload}, {"schema": None, "payload": None})
-    row, tombstone = topic.rows("debezium")
-    assert row == {
-        **{name: read for name, *_, read in CONNECT},
-        "op": "c",
-        "source_time": datetime(1970, 1, 1, tzinfo=UTC),
-    }
-    assert set(tombstone.values()) == {None}
-
-
-@pytest.mark.parametrize("in_avro", [False, True])
-def test_documents_of_mongodb_are_rows(topic: Subject, in_avro: bool) -> None:
-    changes = [change('{"_id": {"$oid": "ab"}, "n": 0.1}', patch=None), change(None, "u", patch='{"$set": {"n": 2}}')]
-    if in_avro:
-        text = ["null", "string"]
-        schema = record("Envelope", before=text, after=text, patch=text, op=text, source=record("Source", ts_ms="long"))
-        topic.send(topic.register(schema), *(avro(schema, one) for one in changes))
-    else:
-        topic.send_json(*changes)
-    assert topic.rows("debezium", columns=["_id", "n", "patch", "op"]) == [
-        {"_id": {"$oid": "ab"}, "n": 0.1, "patch": None, "op": "c"},
-        {"_id": None, "n": None, "patch": '{"$set": {"n": 2}}', "op": "u"},
-    ]
-
-
-@pytest.mark.parametrize("in_avro", [False, True])
-def test_a_column_called_op_is_not_the_operation(topic: Subject, in_avro: bool) -> None:
-    changes = [change({"op": "own"}), change(None, "t")]
-    if in_avro:
-        source = ["null", record("Source", ts_ms=["null", "long"])]
-        topic.send_avro(
-            record("Envelope", after=["null", record("Row", op="string")], op="string", source=source), *changes
-        )
-    else:
-        topic.send_json(*changes)
-    assert [(row["op"], row["debezium.op"], row["source_time"].year) for row in topic.rows("debezium")] == [
-        ("own", "c", 1970),
-        (None, "t", 1970),
-    ]
-    assert topic.rows("debezium", columns=["op"]) == [{"op": "own"}, {"op": None}]
-
-
 @pytest.mark.parametrize(
     ("kind", "number", "text"),
     [
@@ -313,18 +220,6 @@ def test_a_year_that_python_lacks_is_text_only_in_a_message(topic: Subject) -> N
     assert topic.messages()[0].decode() == {"x": "10000-01-01T00:00:00.000Z"}
 
 
-@pytest.mark.parametrize("in_avro", [False, True])
-def test_the_time_of_a_change_may_be_any_number(topic: Subject, in_avro: bool) -> None:
-    one = change({"id": 1}, source={"ts_ms": 2**63 - 1})
-    if in_avro:
-        row, source = record("Row", id="int"), record("Source", ts_ms="long")
-        topic.send_avro(record("Envelope", after=row, op="string", source=source), one)
-    else:
-        topic.send_json(one)
-    [text] = topic.scan("debezium").to_polars()["source_time"].to_list()
-    assert text == ("292278994-08-17T07:12:55.807Z" if in_avro else str(2**63 - 1))
-
-
 def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
     one, other = (f".{topic.topic}{name}" for name in "ab")
     topic.register(record("Row", celsius="int"), subject=f":{one}:{topic.name}")
@@ -335,3 +230,44 @@ def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
     url = f"{topic.cluster.schema_registry_url}/contexts/{other}"
     with sl.connect(topic.cluster.bootstrap_servers, schema_registry=url) as client:
         assert client.topic(topic.topic).scan(value="schema").to_polars()["cents"].to_list() == [5]
+
+
+def test_branches_that_look_the_same_in_json_have_their_names(topic: Subject) -> None:
+    schema = record("Term", op=["null", "int", record("Neg", arg="Term"), record("Abs", arg="Term")])
+    topic.send(topic.register(schema), b"\4\4\2\2", b"\4\6\2\2")
+    found = [json.loads(row["op"]["Neg"]["arg"]) for row in topic.rows()]
+    assert found == [{"op": {name: {"arg": {"op": 1}}}} for name in ("Neg", "Abs")]
+
+
+def test_a_message_keeps_its_nanoseconds(topic: Subject) -> None:
+    imports = 'import "google/protobuf/duration.proto"; '
+    text = PROTO3 + imports + "message M { google.protobuf.Duration span = 1; google.protobuf.Timestamp at = 2; }"
+    topic.send(topic.register(text, "PROTOBUF"), b"\0\x0a\2\x10\7\x12\2\x10\x09")
+    assert topic.messages()[0].decode() == {"span": pd.Timedelta(7), "at": pd.Timestamp(9, tz="UTC")}
+
+
+@pytest.mark.parametrize("count", [2, 20])
+def test_the_last_entry_of_a_key_counts(topic: Subject, count: int) -> None:
+    entries = b"\x0a\4\x08\2\x10\1" + b"".join(b"\x0a\4\x08\1\x10" + bytes([value]) for value in range(count))
+    number = topic.register(PROTO3 + "message M { map<int32, int32> x = 1; }", "PROTOBUF")
+    topic.send(number, b"\0" + entries, b"\0", b"\0" + entries)
+    assert [row["x"] for row in topic.rows()] == [[(2, 1), (1, count - 1)], [], [(2, 1), (1, count - 1)]]
+
+
+def test_bytes_are_not_the_decimal_of_another_version(topic: Subject) -> None:
+    topic.send_avro(record("Row", x=logical("bytes", "decimal", precision=5, scale=2)), {"x": Decimal("0.05")})
+    topic.send_avro(record("Row", x="bytes"), {"x": b"\xab"})
+    assert topic.rows() == [{"x": "0.05"}, {"x": "ab"}]
+
+
+def test_strings_decimals_and_bytes_are_text_in_any_order(topic: Subject) -> None:
+    price = logical("bytes", "decimal", precision=5, scale=2)
+    for kind, value in [("string", "hi"), (price, Decimal("1.50")), ("bytes", b"\x12")]:
+        topic.send_avro(record("Row", x=kind), {"x": value})
+    assert [row["x"] for row in topic.rows()] == ["hi", "1.50", "12"]
+
+
+def test_a_number_among_times_of_several_units_is_text(topic: Subject) -> None:
+    for kind in ("long", logical("long", "timestamp-millis"), logical("long", "timestamp-micros")):
+        topic.send_avro(record("Row", x=kind), {"x": 1000})
+    assert [row["x"] for row in topic.rows()] == ["1000", "1970-01-01T00:00:01.000Z", "1970-01-01T00:00:00.001Z"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Callable, Iterator
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any
@@ -22,19 +21,6 @@ UTC = timezone.utc
 MOMENT = datetime(2024, 1, 1, 12, tzinfo=UTC)
 MILLIS = logical("long", "timestamp-millis")
 PRICE = logical("bytes", "decimal", precision=4, scale=2)
-
-
-@pytest.fixture(scope="module")
-def new() -> Iterator[Callable[[], Subject]]:
-    """Create topics in a cluster with a registry."""
-    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
-        yield lambda: Subject(cluster, producer)
-
-
-@pytest.fixture
-def topic(new: Callable[[], Subject]) -> Subject:
-    """A new topic."""
-    return new()
 
 
 def send(topic: Subject, form: str, value: Any = None, /, **columns: Any) -> list[str]:
@@ -205,3 +191,15 @@ def test_inner_records_get_different_names(topic: Subject) -> None:
     row = {"user": {"address": {"zip": 1}}, "user_address": {"city": "Oslo"}}
     assert send(topic, "avro", **{name: [value] for name, value in row.items()}) == []
     assert by_fastavro(topic) == [row]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_new_protobuf_field_has_no_number_of_an_earlier_version(topic: Subject, is_deleted: bool) -> None:
+    topic.send(
+        topic.register('syntax = "proto3"; message M { int64 id = 1; int64 price = 2; }', "PROTOBUF"), b"\0\x10\x64"
+    )
+    topic.register('syntax = "proto3"; message M { int64 id = 1; }', "PROTOBUF")
+    if is_deleted:
+        assert topic.ask("DELETE", f"/subjects/{topic.name}/versions/1") == 1
+    assert send(topic, "protobuf", id=[2], count=[3]) == []
+    assert "count = 3" in topic.latest()["schema"]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterator
+import json
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,19 +12,6 @@ from google.protobuf import descriptor_pb2
 
 import strandline as sl
 from support.schemas import Subject, record
-
-
-@pytest.fixture(scope="module")
-def new() -> Iterator[Callable[[], Subject]]:
-    """Create topics in a cluster with a registry."""
-    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
-        yield lambda: Subject(cluster, producer)
-
-
-@pytest.fixture
-def topic(new: Callable[[], Subject]) -> Subject:
-    """A new topic."""
-    return new()
 
 
 def doubled(levels: int, first: dict[str, Any], *default: Any) -> dict[str, Any]:
@@ -178,3 +166,18 @@ def test_large_patterns_count_as_work(new: Callable[[], Subject]) -> None:
         assert ("too complex to compare" in response.get("message", "")) == (subject is topic)
     [(_, error)] = topic.producer.send_table(topic.topic, [{"x": 1}], value_format="json-schema").failed
     assert "too complex to check" in str(error)
+
+
+def test_a_schema_may_be_as_deep_as_its_limit(topic: Subject) -> None:
+    schema = '"int"'
+    for depth in range(100):
+        schema = json.dumps(record(f"R{depth}", x=0)).replace(": 0", f": {schema}")
+    topic.send(topic.register(schema), b"\2")
+    assert len(topic.rows()) == 1
+    assert "nested more than 100 deep" in topic.post(f'{{"type": "array", "items": {schema}}}')["message"]
+
+
+def test_the_options_of_extension_ranges_are_stored(topic: Subject) -> None:
+    for ranges in ("extensions 5, 100 to 200 [verification = UNVERIFIED];", "extensions 5, 100 to 200 [(own) = 1];"):
+        topic.register(f'syntax = "proto2"; message M {{ extensions 2; {ranges} }}', "PROTOBUF")
+        assert f"extensions 2;\n  {ranges}" in topic.latest()["schema"]

@@ -10,6 +10,7 @@ import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
+import pandas as pd
 import polars as pl
 import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient
@@ -184,3 +185,12 @@ def test_a_null_is_refused_where_protobuf_has_none(cluster: sl.Cluster) -> None:
     [(row, error)] = sent.failed
     assert (sent.rows, row) == (1, 0)
     assert "an item of a list is null, which Protobuf lacks" in str(error)
+
+
+@pytest.mark.parametrize("kind", ["avro", "protobuf"])
+def test_text_among_other_objects_gets_no_quotes(kind: Any) -> None:
+    tables = [pd.DataFrame({"x": [1, "a"]}), pl.DataFrame({"x": pl.Series([1, "a"], dtype=pl.Object)})]
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        for table in [*tables, [{"x": 1}, {"x": "a"}]]:
+            producer.send_table("t", table, value_format=kind)
+        assert cluster.topic("t").to_polars(value="schema")["x"].to_list() == ["1", "a"] * 3

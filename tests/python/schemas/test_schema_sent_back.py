@@ -4,32 +4,17 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from datetime import date
 from typing import Any
 
 import pyarrow as pa
 import pytest
 
-import strandline as sl
 from support.schemas import OWN_COLUMNS, Subject, logical, record
 
 PROTO3 = 'syntax = "proto3"; '
 A = {"a": {"type": "integer"}}
 SEVERAL = {"type": ["string", "integer"]}
-
-
-@pytest.fixture(scope="module")
-def clients() -> Iterator[tuple[sl.Cluster, sl.Producer]]:
-    """A cluster with a registry, and a producer."""
-    with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
-        yield cluster, producer
-
-
-@pytest.fixture
-def topic(clients: tuple[sl.Cluster, sl.Producer]) -> Subject:
-    """A new topic."""
-    return Subject(*clients)
 
 
 def with_x(x: Any) -> dict[str, Any]:
@@ -191,3 +176,26 @@ def test_an_anchor_takes_no_longer_than_a_pointer(topic: Subject) -> None:
         return time.process_time() - start
 
     assert seconds("#z", f"{topic.topic}-a") < 10 * seconds("#/$defs/z", f"{topic.topic}-b") + 1
+
+
+@pytest.mark.parametrize(
+    ("form", "kind", "schema", "value"),
+    [
+        ("avro", "AVRO", record("Row", timestamp="long"), b"\2"),
+        ("protobuf", "PROTOBUF", PROTO3 + "message M { int32 key = 1; }", b"\0\x08\1"),
+        ("json-schema", "JSON", {"type": "object", "properties": {"key": {"type": "integer"}}}, b'{"key":1}'),
+        ("json-schema", "JSON", with_x({"type": "object"}), b'{"x":{"a":1}}'),
+    ],
+)
+def test_a_scan_goes_back_to_its_topic(topic: Subject, form: str, kind: str, schema: Any, value: bytes) -> None:
+    topic.send(topic.register(schema, kind), value)
+    topic.producer.send_table(topic.topic, topic.scan().to_pyarrow().drop_columns(OWN_COLUMNS), value_format=form)
+    assert [message.value[5:] for message in topic.messages()] == [value, value]
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_the_schema_id_in_a_header_of_the_source_is_dropped(topic: Subject, form: str) -> None:
+    headers = [{"key": "__value_schema_id", "value": b"\1" + bytes(16)}, {"key": "trace", "value": b"1"}]
+    table = pa.table({"x": [7], "headers": [headers]})
+    topic.producer.send_table(topic.topic, table, headers="headers", value_format=form)
+    assert (topic.rows(), topic.messages()[0].headers) == ([{"x": 7}], [("trace", b"1")])

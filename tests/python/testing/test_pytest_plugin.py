@@ -446,3 +446,49 @@ def test_the_examples_of_the_docs_run(pytester: pytest.Pytester) -> None:
     pytester.makepyprojecttoml(toml)
     pytester.makepyfile("def test_it(kafka_topic):\n    assert kafka_topic.topic.partitions == 4")
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
+
+
+def test_a_closed_cluster_is_replaced_for_the_next_test(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile("""
+        def test_closes(kafka_cluster, kafka_bootstrap, kafka_producer, kafka_consumer):
+            kafka_cluster.close()
+
+        def test_next(kafka_cluster, kafka_bootstrap, kafka_producer, kafka_topic):
+            assert kafka_bootstrap == kafka_cluster.bootstrap_servers
+            kafka_producer.send(kafka_topic, "x").result()
+    """)
+    pytester.runpytest_inprocess().assert_outcomes(passed=2)
+
+
+class TestOutage:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def _down(kafka_cluster: sl.Cluster) -> None:
+        kafka_cluster.brokers[0].kill()
+
+    @pytest.mark.usefixtures("_down")
+    @pytest.mark.parametrize("_turn", [1, 2])
+    def test_a_fixture_of_a_class_keeps_a_broker_down(self, kafka_cluster: sl.Cluster, _turn: int) -> None:
+        assert not kafka_cluster.brokers[0].is_running
+
+
+def test_the_broker_runs_after_that_class(kafka_cluster: sl.Cluster) -> None:
+    assert kafka_cluster.brokers[0].is_running
+
+
+def test_messages_are_waited_for(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    waited = KafkaTopic(topic.name, cluster)
+    with cluster.producer(linger_ms=100) as producer:
+        producer.send(waited, "first")
+        assert [message.value for message in waited.messages(1, timeout=60)] == [b"first"]
+    with pytest.raises(AssertionError, match=r"(?s)1 of 3 records arrived .* within 0.05 s.*value='first'"):
+        waited.messages(3, timeout=0.05)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_waiting_for_messages_ends_if_no_broker_runs(fault: str) -> None:
+    with sl.Cluster() as cluster:
+        cluster.create_topic("t")
+        getattr(cluster.brokers[0], fault)()
+        with pytest.raises(AssertionError, match="no broker ran"):
+            KafkaTopic("t", cluster).messages(1, timeout=0.1)

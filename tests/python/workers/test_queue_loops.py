@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import gc
+import multiprocessing
+import multiprocessing.pool
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from itertools import islice, takewhile
@@ -14,14 +16,7 @@ import pytest
 
 import strandline as sl
 
-WAIT = 60
-
-
-def queue_of(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
-    with cluster.producer() as producer:
-        for number in range(count):
-            producer.send(topic.name, str(number))
-    return getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
+from .helpers import WAIT, fail, fill, queue_of
 
 
 def lag(cluster: sl.Cluster, topic: sl.Topic) -> int:
@@ -71,6 +66,8 @@ def loop(code: str, queue: Any, **names: object) -> None:
     "code",
     [
         "sum(work(job) for job in queue)",
+        "[work(job) for job in queue]",
+        "for job in (job for job in queue if job.value): work(job)",
         "sum(work(job) for job in bar(queue))",
         "sum(map(work, bar(queue)))",
         "sum(map(work, (job for job in queue)))",
@@ -304,3 +301,155 @@ def test_a_commit_after_process_keeps_the_done_messages(cluster: sl.Cluster, top
     with cluster.consumer(topic.name, **options) as consumer:
         consumer.process(lambda message: again.append(message.offset))
     assert again == [1]
+
+
+def test_loops_that_would_accept_jobs_early_are_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 3)
+    go = threading.Event()
+
+    def slow(_job: sl.Job) -> None:
+        go.wait(WAIT)
+
+    def submits(queue: sl.Queue) -> None:
+        for job in queue:
+            pool.submit(slow, job)
+
+    def starts(queue: sl.Queue) -> None:
+        for job in queue:
+            threading.Thread(target=slow, args=(job,)).start()
+
+    async def gathers() -> None:
+        async def wait(_job: sl.Job) -> None:
+            await asyncio.Event().wait()
+
+        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=1) as queue:
+            await asyncio.gather(*[asyncio.create_task(wait(job)) async for job in queue])
+
+    loops: list[Callable[[sl.Queue], object]] = [
+        lambda queue: pool.map(slow, queue),
+        lambda queue: pool.map(slow, (job for job in queue)),
+        lambda queue: threads.map(slow, queue),
+        lambda queue: list(threads.imap(slow, queue)),
+        lambda _: asyncio.run(gathers()),
+        submits,
+        starts,
+    ]
+    with ThreadPoolExecutor(4) as pool, multiprocessing.pool.ThreadPool(1) as threads:
+        try:
+            for loop in loops:
+                queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=1)
+                with pytest.raises(TypeError, match=r"before it is done: use queue\.run"), queue:
+                    loop(queue)
+        finally:
+            go.set()
+        with cluster.queue(topic.name, group_id=topic.name) as queue:
+            kept = []
+            for job in queue:
+                kept.append(job)
+                pool.submit(slow, job).result()
+                if len(kept) == 3:
+                    break
+    assert [(job.offset, job.deliveries) for job in kept] == [(0, 1), (1, 1), (2, 1)]
+
+
+@pytest.mark.parametrize("way", ["timer", "list", "partial", "thread", "to_thread"])
+def test_a_loop_that_passes_its_job_on_is_refused(cluster: sl.Cluster, topic: sl.Topic, way: str) -> None:
+    ended = threading.Lock()
+
+    def work(_: sl.Job) -> None:
+        with ended:
+            pass
+
+    async def main() -> None:
+        tasks = []
+        with ThreadPoolExecutor() as pool, ended:
+            async with queue_of(cluster, topic, 2, "async_") as queue:
+                async for job in queue:
+                    assert job.offset == 0
+                    if way == "timer":
+                        threading.Timer(0, work, args=(job,)).start()
+                    elif way == "list":
+                        threading.Thread(target=work, args=[job]).start()
+                    elif way == "partial":
+                        pool.submit(partial(work, job))
+                    elif way == "thread":
+                        threading.Thread(target=partial(work, job)).start()
+                    else:
+                        tasks.append(asyncio.create_task(asyncio.to_thread(work, job)))
+
+    with pytest.raises(TypeError, match="before it is done"):
+        asyncio.run(main())
+
+
+def test_a_kept_iterator_releases_the_job_of_a_body_that_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 1)
+    with cluster.queue(topic.name, group_id=topic.name, idle_timeout=10) as queue:
+        jobs = iter(queue)
+        with pytest.raises(LookupError):  # noqa: PT012
+            for job in jobs:
+                fail(job)
+        for job in jobs:  # noqa: B007
+            break
+        assert (job.deliveries, job.decided) == (2, False)
+        del jobs
+    assert queue.counts[:2] == (1, 1)
+
+
+def test_a_kept_async_iterator_releases_it_too(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 1)
+
+    async def main() -> int:
+        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=10) as queue:
+            jobs = aiter(queue)
+            with pytest.raises(LookupError):  # noqa: PT012
+                async for job in jobs:
+                    fail(job)
+            return (await anext(jobs)).deliveries
+
+    assert asyncio.run(main()) == 2
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_loop_may_cancel_a_task_with_its_job(cluster: sl.Cluster, topic: sl.Topic, has_begun: bool) -> None:
+    fill(cluster, topic, 3)
+
+    async def beat(_job: sl.Job) -> None:
+        await asyncio.Event().wait()
+
+    async def main() -> int:
+        async with cluster.async_queue(topic.name, group_id=topic.name) as queue:
+            async for job in queue:
+                task = asyncio.create_task(beat(job))
+                if has_begun:
+                    await asyncio.sleep(0)
+                task.cancel()
+                if job.offset == 2:
+                    break
+        return queue.counts.accepted
+
+    assert asyncio.run(main()) == 3
+
+
+@pytest.mark.parametrize("kind", ["renews", "stopped"])
+def test_a_loop_may_have_a_heartbeat_thread(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+    fill(cluster, topic, 3)
+    release, stop = threading.Semaphore(0), threading.Event()
+
+    def renews(job: sl.Job) -> None:
+        while not release.acquire(timeout=WAIT):
+            job.renew()
+
+    def stopped(_job: sl.Job) -> None:
+        stop.wait()
+        release.acquire()
+
+    done = []
+    with cluster.queue(topic.name, group_id=topic.name) as queue:
+        for job in queue:
+            threading.Thread(target={"renews": renews, "stopped": stopped}[kind], args=(job,), daemon=True).start()
+            done.append(job.value)
+            stop.set()
+            if len(done) == 3:
+                break
+    release.release(3)
+    assert sorted(done) == [b"0", b"1", b"2"]

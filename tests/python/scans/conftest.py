@@ -1,0 +1,39 @@
+"""Fixtures for the tests of scans and tables: a producer, and topics with records."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import strandline as sl
+
+
+@pytest.fixture
+def producer(cluster: sl.Cluster) -> Iterator[sl.Producer]:
+    """A producer that sends each record at once."""
+    with cluster.producer(linger_ms=0) as producer:
+        yield producer
+
+
+@pytest.fixture
+def put(producer: sl.Producer, topic: sl.Topic) -> Callable[..., None]:
+    """Returns a function that writes values to the topic of the test, and waits until they are written."""
+
+    def put(*values: object, **options: Any) -> None:
+        for value in values:
+            producer.send(topic.name, value, **options)
+        producer.flush()
+
+    return put
+
+
+@pytest.fixture
+def twenty(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> sl.Topic:
+    """Twenty records that alternate between two partitions, in transactions, whose markers take offsets."""
+    topic = new_topic(2, retention_ms=-1)
+    with cluster.producer(transactional_id=topic.name) as producer:
+        for half in (0, 10):
+            with producer.transaction():
+                for n in range(half, half + 10):
+                    producer.send(topic.name, {"n": n, "to": "<IAH>"}, key="UA", partition=n % 2, timestamp=n)
+    return topic

@@ -1,0 +1,129 @@
+"""Values with a JSON Schema: valid values that differ stay different, and invalid rows are not sent."""
+
+import json
+from datetime import date
+from decimal import Decimal
+from typing import Any
+
+import jsonschema
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.schemas import Subject
+
+
+def with_x(x: Any, **keywords: Any) -> dict[str, Any]:
+    """Return the JSON Schema of an object with the property `x`."""
+    return {"type": "object", "properties": {"x": x}, **keywords}
+
+
+def send(topic: Subject, form: str, *rows: dict[str, Any]) -> list[str]:
+    """Send rows, and return the errors of those that failed."""
+    sent = topic.producer.send_table(topic.topic, pa.Table.from_pylist(list(rows)), value_format=form)
+    return [str(error) for _, error in sent.failed]
+
+
+@pytest.mark.parametrize(
+    ("kind", "values", "read"),
+    [
+        ({"type": ["string", "integer"]}, [5, "5", "a"], ["5", '"5"', "a"]),
+        ({}, [{"a": 1}, '{"a":1}', "null", None], ['{"a":1}', r'"{\"a\":1}"', '"null"', None]),
+        ({"enum": ["1", "true"]}, ["1", "true"], ["1", "true"]),
+        (
+            {"type": "array", "prefixItems": [{"type": "string"}], "items": {"type": "integer"}},
+            [["a", 1]],
+            [["a", "1"]],
+        ),
+        ({"properties": {"y": {"type": "integer"}}}, [{"y": 1}, 5, "5"], ['{"y":1}', "5", '"5"']),
+        ({"type": "integer"}, [1, 1.5e22], ["1", "1.5e+22"]),
+    ],
+)
+def test_valid_json_is_read_and_kept_apart(topic: Subject, kind: Any, values: list[Any], read: list[Any]) -> None:
+    topic.send(topic.register(with_x(kind), "JSON"), *(json.dumps({"x": value}).encode() for value in values))
+    assert [row["x"] for row in topic.rows()] == read
+
+
+def test_a_schema_for_any_value_reads_more_than_objects(topic: Subject) -> None:
+    topic.send(topic.register({}, "JSON"), b'{"a": 1}', b"5")
+    assert topic.rows() == [{"a": 1, "value": None}, {"a": None, "value": 5}]
+
+
+def test_another_value_in_the_place_of_a_string_is_an_error(topic: Subject) -> None:
+    topic.send(topic.register(with_x({"type": "string"}), "JSON"), b'{"x":"5"}', b'{"x":5}', b'{"x":{"a":1}}')
+    with pytest.raises(sl.KafkaError, match=r'offset 1 .* x: 5 does not fit "type"'):
+        topic.rows()
+    assert topic.rows(errors="null") == [{"x": "5"}, {"x": None}, {"x": None}]
+
+
+@pytest.mark.parametrize("other", [with_x({"type": "array", "items": {"type": "string"}}), {"type": "object"}])
+def test_text_is_not_the_bytes_of_another_version(topic: Subject, other: Any) -> None:
+    raw = with_x({"type": "array", "items": {"type": "string", "strandline.type": "bytes"}})
+    topic.send(topic.register(raw, "JSON"), *[b'{"x":["01"]}'] * 400)
+    # This record is outside the sample.
+    topic.send(topic.register(other, "JSON", f"other-{topic.name}"), b'{"x":["cafe"]}')
+    topic.send(topic.register(raw, "JSON"), *[b'{"x":["01"]}'] * 1700)
+    assert topic.rows()[399:401] == [{"x": ["01"]}, {"x": ["cafe"]}]
+
+
+def test_the_numbers_of_a_value_keep_their_digits(topic: Subject) -> None:
+    price = {"type": "number", "strandline.type": "decimal(20,2)"}
+    number = topic.register(
+        {"properties": {"x": {"type": "number"}, "prices": {"type": "array", "items": price}}}, "JSON"
+    )
+    topic.send(number, b'{"x":0.1,"prices":[0.10]}', b'{"x":1.000000000000000001}')
+    assert [row["x"] for row in topic.rows()] == ["0.1", "1.000000000000000001"]
+    topic.send(number, b'{"x":1e400}')
+    assert [message.decode() for message in topic.messages()] == [
+        {"x": 0.1, "prices": [Decimal("0.10")]},
+        {"x": Decimal("1.000000000000000001")},
+        {"x": Decimal("1e400")},
+    ]
+
+
+def test_the_numbers_of_a_json_schema_keep_their_digits(topic: Subject) -> None:
+    most = "99999999999999999999.99"
+    topic.register(json.dumps(with_x({"maximum": 0}, additionalProperties=False)).replace("0", most), "JSON")
+    [error] = send(topic, "json-schema", {"x": Decimal(most), "y": 1}, {"x": Decimal(most + "1"), "y": 1})
+    assert (most in error, most in topic.latest()["schema"], topic.latest()["version"]) == (True, True, 2)
+
+
+@pytest.mark.parametrize(
+    ("schema", "valid", "invalid"),
+    [
+        (with_x({"multipleOf": 5}), 10, 7),
+        (with_x({"if": {"minimum": 5}, "then": {"maximum": 6}}), 4, 7),
+        (with_x({"dependentRequired": {"a": ["b"]}, "type": "object"}), None, {"a": 1}),
+        (with_x({"type": "array", "contains": {"const": 1}}), [2, 1], [2]),
+        (with_x({"propertyNames": {"maxLength": 1}}), None, {"ab": 1}),
+        (with_x({"allOf": [{"prefixItems": [{}]}], "unevaluatedItems": False}), [1], [1, 2]),
+        (with_x({"unevaluatedProperties": False}), None, {"a": 1}),
+        (
+            with_x({"minimum": 0, "exclusiveMinimum": True}, **{"$schema": "http://json-schema.org/draft-04/schema#"}),
+            1,
+            0,
+        ),
+        (with_x({"pattern": "^(?!a)[a-c]+$"}), "ba", "ab"),
+        (with_x({"maximum": 2**53}), 2**53, 2**53 + 1),
+    ],
+)
+def test_an_invalid_row_is_not_sent(topic: Subject, schema: Any, valid: Any, invalid: Any) -> None:
+    topic.register(schema, "JSON")
+    assert len(send(topic, "json-schema", {"x": valid}, {"x": invalid})) == 1
+    oracle = jsonschema.validators.validator_for(schema)(schema)
+    assert [oracle.is_valid(json.loads(message.value[5:])) for message in topic.messages()] == [True]
+
+
+def test_nested_choices_are_checked_once_each(topic: Subject) -> None:
+    choices = {f"d{n}": {"oneOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(40)}
+    topic.register(with_x({"$ref": "#/definitions/d0"}, definitions={**choices, "d40": {}}), "JSON")
+    [error] = send(topic, "json-schema", {"x": 1})
+    assert 'does not fit "oneOf"' in error
+
+
+def test_maps_and_dates_are_read_back_and_infinity_fails(topic: Subject) -> None:
+    maps = pa.array([[("a", 1), ("b", 2)]] * 2, pa.map_(pa.string(), pa.int32()))
+    table = pa.table({"map": maps, "day": pa.array([0, 0], pa.date64()), "x": [[0.5], [float("inf")]]})
+    [(_, error)] = topic.producer.send_table(topic.topic, table, value_format="json-schema").failed
+    assert "infinite" in str(error)
+    assert topic.rows() == [{"map": [("a", 1), ("b", 2)], "day": date(1970, 1, 1), "x": [0.5]}]

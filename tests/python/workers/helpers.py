@@ -1,0 +1,59 @@
+"""Fills topics and runs workers of each kind, for the tests in this folder."""
+
+import asyncio
+from typing import Any
+
+import strandline as sl
+
+KINDS = ["process", "async process", "run", "async run"]
+# This timeout only ends a test that hangs.
+WAIT = 60
+
+
+def fill(cluster: sl.Cluster, topic: sl.Topic, count: int, key: str | None = None) -> None:
+    """Send the numbers below `count`."""
+    with cluster.producer() as producer:
+        for number in range(count):
+            producer.send(topic.name, str(number), key=key)
+
+
+def reader(cluster: sl.Cluster, topic: sl.Topic, prefix: str = "", **configs: Any) -> Any:
+    """Return a consumer that reads to the end of the log, in the group that has the name of the topic."""
+    options = {"group_id": topic.name, "auto_offset_reset": "earliest", "stop_at_end": True, **configs}
+    return getattr(cluster, f"{prefix}consumer")(topic.name, **options)
+
+
+def work(cluster: sl.Cluster, topic: sl.Topic, kind: str, handler: Any, count: int, **options: Any) -> Any:
+    """Process `count` messages in the group that has the name of the topic."""
+    prefix, method = "async_" * kind.startswith("async"), kind.split()[-1]
+    if method == "run":
+        client = getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
+        options["progress"] = lambda done, failed: done + failed == count and client.stop()
+    else:
+        client = reader(cluster, topic, prefix)
+
+    async def main() -> Any:
+        async with client:
+            return await getattr(client, method)(handler, **options)
+
+    if prefix:
+        return asyncio.run(main())
+    with client:
+        return getattr(client, method)(handler, **options)
+
+
+def letters(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
+    """Return all records of a topic."""
+    with cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        return list(consumer)
+
+
+def queue_of(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
+    """Send `count` jobs, and return a queue in the group that has the name of the topic."""
+    fill(cluster, topic, count)
+    return getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
+
+
+def fail(_message: object) -> None:
+    """Fail for each message."""
+    raise LookupError
