@@ -1,5 +1,6 @@
-"""Waits for what a broker does in the background."""
+"""Waits for what a broker or a client does in the background."""
 
+import asyncio
 import threading
 import time
 from collections.abc import Callable
@@ -10,4 +11,12 @@ def until(what: str, condition: Callable[[], object]) -> None:
     deadline, pause = time.monotonic() + 60, threading.Event()
     while not condition():
         assert time.monotonic() < deadline, f"waited 60 s until {what}"
-        pause.wait(0.05)
+        pause.wait(0.02)
+
+
+async def async_until(what: str, condition: Callable[[], object]) -> None:
+    """Run the event loop until a condition holds, for a minute at most."""
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, f"waited 60 s until {what}"
+        await asyncio.sleep(0)

@@ -7,12 +7,12 @@ import os
 import random
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 
@@ -110,9 +110,10 @@ def test_a_damaged_snapshot_is_refused(original: sl.Cluster, tmp_path: Path) -> 
 def test_a_snapshot_is_restored_as_of_a_moment(tmp_path: Path) -> None:
     with sl.Cluster() as cluster:
         _fill(cluster, "flights", range(10))
-        time.sleep(0.01)
-        moment = dt.datetime.now(dt.timezone.utc)
-        time.sleep(0.01)
+        # Timestamps are whole milliseconds, so no record is written within a few of the moment.
+        margin = dt.timedelta(milliseconds=5)
+        moment = dt.datetime.now(dt.timezone.utc) + margin
+        until("the moment has passed", lambda: dt.datetime.now(dt.timezone.utc) > moment + margin)
         _fill(cluster, "flights", range(10, 20))
         _commit(cluster, "flights", "readers")
         cluster.snapshot(tmp_path / "copy")

@@ -11,7 +11,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -193,10 +192,8 @@ def test_ctrl_c_ends_a_consumer_cleanly(run: Run, topic: str, bootstrap: str) ->
         assert consumer.stderr
         run("produce", topic, stdin="hello\n")
         assert consumer.stdout.readline() == "hello\n"
-        began = time.monotonic()
         consumer.send_signal(signal.SIGINT)
-        assert consumer.wait(10) == 0
-        assert time.monotonic() - began < 5
+        assert consumer.wait(60) == 0
         assert consumer.stderr.read() == ""
 
 

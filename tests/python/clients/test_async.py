@@ -14,6 +14,7 @@ import pytest
 import uvloop
 
 import strandline as sl
+from support.waiting import async_until
 
 T = TypeVar("T")
 Run = Callable[[Coroutine[Any, Any, T]], T]
@@ -23,12 +24,6 @@ def values(cluster: sl.Cluster, topic: sl.Topic) -> list[bytes | None]:
     """Return all values of a topic."""
     with cluster.consumer(topic.name, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         return [message.value for message in consumer]
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Run the event loop until a condition is true."""
-    while not condition():
-        await asyncio.sleep(0)
 
 
 def test_an_awaited_send_returns_the_records_offset(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
@@ -116,7 +111,7 @@ def test_a_delivery_is_a_future_to_asyncio(cluster: sl.Cluster, topic: sl.Topic,
     async def main() -> None:
         async with cluster.async_producer(linger_ms=60_000) as producer:
             sent = producer.send(topic.name, b"v")
-            await until(lambda: "waits for room" not in repr(sent))
+            await async_until("the record has room", lambda: "waits for room" not in repr(sent))
             assert asyncio.isfuture(sent)
             assert sent.get_loop() is asyncio.get_running_loop()
             assert not sent.done()
@@ -135,7 +130,7 @@ def test_a_delivery_is_a_future_to_asyncio(cluster: sl.Cluster, topic: sl.Topic,
             assert sent.done()
             assert sent.exception() is None
             assert not sent.cancel()
-            await until(lambda: called)
+            await async_until("the callback is called", lambda: called)
             late = asyncio.Event()
             sent.add_done_callback(lambda _: late.set())
             await late.wait()

@@ -1,9 +1,8 @@
-"""A client that cannot reach its cluster says why within seconds, whatever it does first."""
+"""A client that cannot reach its cluster says why without waiting for a timeout, whatever it does first."""
 
 import http.server
 import re
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -12,8 +11,9 @@ import pytest
 
 import strandline as sl
 
-# Far less than the timeouts of a minute or two after which clients give up otherwise.
-SOON = 10.0
+# A call that waited for one of these timeouts would outlast the timeout of the test.
+HOUR = 3600
+PATIENT = dict.fromkeys(["default_api_timeout_ms", "max_block_ms", "delivery_timeout_ms"], HOUR * 1000)
 
 
 def transact(client: sl.Client) -> None:
@@ -28,8 +28,8 @@ CALLS: dict[str, Callable[[sl.Client], Any]] = {
     "scan": lambda client: client.topic("t").scan().to_pyarrow(),
     "send": lambda client: client.producer().send("t", "x").result(),
     "transaction": transact,
-    "poll": lambda client: client.consumer("t").poll(timeout=60),
-    "poll in a group": lambda client: client.consumer("t", group_id="g").poll(timeout=60),
+    "poll": lambda client: client.consumer("t").poll(timeout=HOUR),
+    "poll in a group": lambda client: client.consumer("t", group_id="g").poll(timeout=HOUR),
     "iterate": lambda client: next(iter(client.consumer("t", stop_at_end=True))),
 }
 
@@ -76,14 +76,12 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
         ("web", {}, "is an HTTP server, not a Kafka broker"),
     ],
 )
-def test_each_call_names_the_reason_soon(
+def test_each_call_names_the_reason_before_its_timeout(
     servers: dict[str, str], server: str, config: dict[str, str], sentence: str
 ) -> None:
     def error_of(name: str) -> str:
-        began = time.monotonic()
-        with sl.connect(servers[server], **config) as client, pytest.raises(sl.KafkaError) as caught:
+        with sl.connect(servers[server], **config, **PATIENT) as client, pytest.raises(sl.KafkaError) as caught:
             CALLS[name](client)
-        assert time.monotonic() - began < SOON, f"{name}: {caught.value}"
         return str(caught.value)
 
     with ThreadPoolExecutor(len(CALLS)) as pool:

@@ -1,7 +1,6 @@
 """Tests of the consumer: iteration, polls, positions, commits and groups."""
 
 import threading
-import time
 from collections.abc import Callable
 
 import pytest
@@ -28,9 +27,7 @@ def numbers(messages: list[sl.Message]) -> list[int]:
 def take(consumer: sl.Consumer, count: int) -> list[sl.Message]:
     """Poll until this number of messages was returned."""
     messages: list[sl.Message] = []
-    end = time.monotonic() + 30
-    while len(messages) < count and time.monotonic() < end:
-        messages += consumer.poll(timeout=1)
+    until(f"{count} messages have arrived", lambda: len(messages) >= count or messages.extend(consumer.poll(timeout=1)))
     return messages
 
 
@@ -193,18 +190,16 @@ def test_a_group_shares_the_partitions(cluster: sl.Cluster, new_topic: Callable[
     both = threading.Barrier(2)
 
     def run(thread: int) -> None:
-        end = time.monotonic() + 60
         with cluster.consumer(group_id=group, **EARLY) as consumer:
             # Both consumers start to read only after the group has assigned their partitions.
             consumer.subscribe([topic.name], on_assign=consumer.pause)
-            while len(consumer.assignment()) != 2 and time.monotonic() < end:
-                assert consumer.poll(timeout=0.05) == []
-            both.wait(30)
+            until("it has two partitions", lambda: consumer.poll(timeout=0.05) or len(consumer.assignment()) == 2)
+            both.wait(60)
             consumer.resume(consumer.assignment())
-            while len(seen) < 4000 and time.monotonic() < end:
-                messages = consumer.poll(timeout=0.1)
-                shares[thread] = shares.get(thread, 0) + len(messages)
-                seen.extend(numbers(messages))
+            messages = take(consumer, 2000)
+            shares[thread] = len(messages)
+            seen.extend(numbers(messages))
+            both.wait(60)
 
     threads = [threading.Thread(target=run, args=(thread,)) for thread in range(2)]
     for thread in threads:
@@ -224,14 +219,16 @@ def test_callbacks_get_assigned_and_revoked_partitions(cluster: sl.Cluster, new_
             on_assign=lambda partitions: events.append(("assign", partitions)),
             on_revoke=lambda partitions: events.append(("revoke", partitions)),
         )
-        end = time.monotonic() + 30
-        while not events and time.monotonic() < end:
-            first.poll(timeout=0.1)
+        until("it has partitions", lambda: first.poll(timeout=0.1) or events)
         assert events == [("assign", [TopicPartition(topic.name, 0), TopicPartition(topic.name, 1)])]
         with cluster.consumer(topic.name, group_id=topic.name) as second:
-            while not (second.assignment() and len(first.assignment()) == 1) and time.monotonic() < end:
+
+            def counts() -> list[int]:
                 first.poll(timeout=0.05)
                 second.poll(timeout=0.05)
+                return [len(first.assignment()), len(second.assignment())]
+
+            until("each has a partition", lambda: counts() == [1, 1])
             assert sorted(first.assignment() + second.assignment()) == [(topic.name, 0), (topic.name, 1)]
     assert [what for what, _ in events][1] == "revoke"
 

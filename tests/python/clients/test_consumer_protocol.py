@@ -1,10 +1,9 @@
 """Tests of consumers whose partitions the broker assigns (`group_protocol="consumer"`)."""
 
-import time
-
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 
 @pytest.fixture
@@ -26,19 +25,18 @@ def member(cluster: sl.Cluster, numbers: sl.Topic) -> sl.Consumer:
 
 
 def test_two_consumers_share_the_partitions(cluster: sl.Cluster, numbers: sl.Topic) -> None:
-    deadline = time.monotonic() + 30
-    consumers = [member(cluster, numbers), member(cluster, numbers)]
-    while [len(consumer.assignment()) for consumer in consumers] != [2, 2]:
-        assert time.monotonic() < deadline
-        for consumer in consumers:
+    def counts(*members: sl.Consumer) -> list[int]:
+        for consumer in members:
             consumer.poll(timeout=0.01)
+        return [len(consumer.assignment()) for consumer in members]
+
+    consumers = [member(cluster, numbers), member(cluster, numbers)]
+    until("each has two partitions", lambda: counts(*consumers) == [2, 2])
     described = cluster.group(numbers.name).describe()
     assert (described.protocol, len(described.members)) == ("uniform", 2)
     assert sorted(name.partition for one in described.members for name in one.assignment) == [0, 1, 2, 3]
     consumers[0].close()
-    while len(consumers[1].assignment()) < 4:
-        assert time.monotonic() < deadline
-        consumers[1].poll(timeout=0.01)
+    until("the other has all partitions", lambda: counts(consumers[1]) == [4])
     consumers[1].close()
     assert cluster.group(numbers.name).describe().state == "Empty"
 

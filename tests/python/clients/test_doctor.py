@@ -1,7 +1,6 @@
 """`doctor` says why a client reads or writes nothing."""
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -9,6 +8,7 @@ import pytest
 
 import strandline as sl
 from strandline.types import Diagnosis, Finding
+from support.waiting import until
 
 
 def codes(diagnosis: Diagnosis) -> list[str]:
@@ -89,9 +89,7 @@ def test_a_consumer_that_receives_nothing_logs_the_reason(caplog: pytest.LogCapt
         reader = cluster.consumer("t", auto_offset_reset="earliest")
         late = cluster.consumer("t")
         assert [message.value for message in reader.poll(timeout=20)] == [b"old"]
-        deadline = time.monotonic() + 40
-        while not caplog.records and time.monotonic() < deadline:
-            assert late.poll(timeout=0.5) == reader.poll(timeout=0.5) == []
+        until("the reason is logged", lambda: late.poll(timeout=0.1) or reader.poll(timeout=0.1) or caplog.records)
         # It still reads, and says it once.
         producer.send("t", "new").result()
         for consumer in (late, reader):

@@ -1,6 +1,5 @@
 """Tests of consumers that their group removes, or that leave it during a rebalance."""
 
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -8,6 +7,7 @@ import pytest
 
 import strandline as sl
 from strandline import errors
+from support.waiting import until
 
 KINDS: list[dict[str, Any]] = [
     {"partition_assignment_strategy": "range"},
@@ -45,14 +45,10 @@ def test_a_consumer_that_is_closed_during_a_rebalance_leaves(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]
 ) -> None:
     topic = new_topic(partitions=2)
-    deadline = time.monotonic() + 30
     with cluster.consumer(topic.name, group_id=topic.name, heartbeat_interval_ms=50) as stays:
-        while len(stays.assignment()) < 2:
-            stays.poll(timeout=0.01)
+        until("it has both partitions", lambda: stays.poll(timeout=0.01) or len(stays.assignment()) == 2)
         with cluster.consumer(topic.name, group_id=topic.name) as goes:
             # It waits for the other consumer, which does not poll meanwhile.
             goes.poll(timeout=0.1)
         assert len(cluster.group(topic.name).describe().members) == 1
-        while len(stays.assignment()) < 2:
-            assert time.monotonic() < deadline
-            stays.poll(timeout=0.01)
+        until("it has both partitions again", lambda: stays.poll(timeout=0.01) or len(stays.assignment()) == 2)

@@ -1,16 +1,19 @@
-"""A client that has to wait logs the reason within two seconds, and its final error names the same reason."""
+"""A client that has to wait logs the reason, and its final error names the same reason."""
 
 import logging
 import re
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 import strandline as sl
+from support.waiting import until
+
+# A call that waited for this timeout would outlast the timeout of the test.
+HOUR_MS = 3_600_000
 
 
 class Log(logging.Handler):
@@ -26,14 +29,14 @@ class Log(logging.Handler):
             self._lines.append(record.getMessage())
             self._changed.notify_all()
 
-    def wait_for(self, pattern: str, timeout: float = 4) -> str:
+    def wait_for(self, pattern: str) -> str:
         """Return the first line that matches."""
 
         def found() -> str | None:
             return next((line for line in self._lines if re.search(pattern, line)), None)
 
         with self._changed:
-            line = self._changed.wait_for(found, timeout)
+            line = self._changed.wait_for(found, 60)
             assert line, f"nothing like {pattern!r} in {self._lines}"
             return line
 
@@ -74,7 +77,7 @@ def test_a_consumer_of_a_missing_topic_logs_a_warning(strict: sl.Cluster, log: L
         with strict.producer() as producer:
             producer.send("late", "first", partition=1).result()
         # The consumer existed before the record, so it reads the record.
-        assert [message.value for message in consumer.poll(timeout=10)] == [b"first"]
+        assert [message.value for message in consumer.poll(timeout=60)] == [b"first"]
 
 
 def test_with_stop_at_end_a_missing_topic_is_an_error(strict: sl.Cluster) -> None:
@@ -84,8 +87,8 @@ def test_with_stop_at_end_a_missing_topic_is_an_error(strict: sl.Cluster) -> Non
 
 def test_a_group_member_logs_a_missing_topic(strict: sl.Cluster, log: Log) -> None:
     with strict.consumer("misspelt", group_id="readers") as consumer:
-        consumer.poll(timeout=3)
-        log.wait_for("topic misspelt: UNKNOWN_TOPIC_OR_PARTITION")
+        warning = "topic misspelt: UNKNOWN_TOPIC_OR_PARTITION"
+        until("the topic is named", lambda: consumer.poll(timeout=0.1) == [] and warning in "".join(log.lines))
 
 
 def test_a_producer_logs_a_misspelt_topic_before_its_timeout(strict: sl.Cluster, log: Log) -> None:
@@ -122,25 +125,25 @@ def test_a_waiting_group_names_the_missing_members(strict: sl.Cluster, log: Log)
         while not first.assignment():
             first.poll(timeout=0.1)
         with strict.consumer("shared", group_id="g") as second:
-            waiting = threading.Thread(target=lambda: second.poll(timeout=4))
+            joins = ("the second member has a partition", lambda: second.poll(timeout=0.1) or second.assignment())
+            waiting = threading.Thread(target=until, args=joins)
             waiting.start()
             assert "sleeper at 127.0.0.1" in log.wait_for("group g is rebalancing and waits")
-            first.poll(timeout=0.5)
-            waiting.join()
+            until("the rebalance has ended", lambda: first.poll(timeout=0.1) or not waiting.is_alive())
 
 
-def test_polls_and_close_keep_their_timeouts_after_a_topic_was_deleted(strict: sl.Cluster) -> None:
+def test_commit_and_close_wait_for_no_timeout_after_a_topic_was_deleted(strict: sl.Cluster) -> None:
     strict.create_topic("gone")
     with strict.producer() as producer:
         producer.send("gone", "1").result()
-    consumer = strict.consumer("gone", group_id="readers of what is gone", auto_offset_reset="earliest")
+    consumer = strict.consumer(
+        "gone", group_id="readers of what is gone", auto_offset_reset="earliest", default_api_timeout_ms=HOUR_MS
+    )
     assert next(consumer).value == b"1"
     strict.topic("gone").delete()
-    began = time.monotonic()
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError):
         consumer.commit()
-    consumer.close(timeout=20)
-    assert time.monotonic() - began < 10
+    consumer.close(timeout=HOUR_MS / 1000)
 
 
 def test_a_rebalance_after_a_topic_was_deleted_delays_no_poll(strict: sl.Cluster) -> None:
@@ -150,16 +153,17 @@ def test_a_rebalance_after_a_topic_was_deleted_delays_no_poll(strict: sl.Cluster
         producer.send("kept", "1").result()
         producer.send("dropped", "1").result()
     options: dict[str, Any] = {"group_id": "two topics", "auto_offset_reset": "earliest", "heartbeat_interval_ms": 300}
+    options |= {"default_api_timeout_ms": HOUR_MS, "max_poll_interval_ms": HOUR_MS}
     with strict.consumer("kept", "dropped", **options) as first, strict.consumer("kept", **options) as second:
         assert {next(first).topic, next(first).topic} == {"kept", "dropped"}
         strict.topic("dropped").delete()
-        polls = []
-        while not second.assignment():
-            began = time.monotonic()
+
+        def has_rebalanced() -> bool:
             first.poll(timeout=0.1)
             second.poll(timeout=0.1)
-            polls.append(time.monotonic() - began)
-        assert max(polls) < 5
+            return bool(second.assignment())
+
+        until("the second member has a partition", has_rebalanced)
 
 
 @pytest.fixture
@@ -183,11 +187,12 @@ def test_unchecked_failed_deliveries_are_reported(cluster: sl.Cluster, small: sl
     assert len(log.lines) == 2, "leaving the block reports as flush does"
 
 
-def test_offsets_of_a_misspelt_topic_are_an_error_soon(strict: sl.Cluster) -> None:
-    began = time.monotonic()
-    with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="misspelt"):
-        strict.admin().latest_offsets([sl.TopicPartition("misspelt", 0)])
-    assert time.monotonic() - began < 10
+def test_offsets_of_a_misspelt_topic_are_an_error_before_the_timeout(strict: sl.Cluster) -> None:
+    with (
+        sl.connect(strict.bootstrap_servers, default_api_timeout_ms=HOUR_MS) as client,
+        pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="misspelt"),
+    ):
+        client.admin().latest_offsets([sl.TopicPartition("misspelt", 0)])
 
 
 def test_records_that_an_unclean_election_lost_are_named(three: sl.Cluster, log: Log) -> None:

@@ -9,7 +9,6 @@ import random
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -94,13 +93,11 @@ def test_acknowledged_records_survive_kill_9_once_and_in_order(tmp_path: Path, b
     brokers.append(broker)
     create(broker, "tide")
     load = Load(broker.bootstrap, "tide", dice)
-    began = time.monotonic()
     for _ in range(ROUNDS):
         load.run_until(load.count + dice.choice([1, 10, 100, 1000, 3000]) + dice.randrange(50))
         broker.kill()
         broker = Serving(tmp_path, broker.port)
         brokers.append(broker)
-    took = time.monotonic() - began
     assert load.producer.flush(PATIENCE) == 0
     assert not load.failed
     assert load.count == load.sent
@@ -111,7 +108,6 @@ def test_acknowledged_records_survive_kill_9_once_and_in_order(tmp_path: Path, b
         assert len(set(numbers)) == len(numbers), f"partition {partition} has records twice"
         assert numbers == sorted(numbers), f"partition {partition} is out of order"
         assert {number: offset for offset, number in records} == load.acknowledged[partition]
-    print(f"{ROUNDS} crashes, {load.sent} records, {took / ROUNDS:.2f} s a round")
     assert broker.stop() == 0
 
 

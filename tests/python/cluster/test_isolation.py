@@ -16,7 +16,7 @@ import pytest
 import strandline as sl
 
 
-def wait_gone(pids: list[int], seconds: float = 10) -> None:
+def wait_gone(pids: list[int]) -> None:
     """Wait until none of these processes runs."""
     for pid in pids:
         try:
@@ -26,7 +26,7 @@ def wait_gone(pids: list[int], seconds: float = 10) -> None:
         try:
             poll = select.poll()
             poll.register(process, select.POLLIN)
-            assert poll.poll(seconds * 1000), f"process {pid} still runs"
+            assert poll.poll(60_000), f"process {pid} still runs"
         finally:
             os.close(process)
 

@@ -6,6 +6,7 @@ import polars as pl
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 TOPIC, GROUP = "flights", 'billing "eu"'
 
@@ -59,16 +60,14 @@ def test_changes_of_the_isr_are_counted(three: sl.Cluster) -> None:
         producer.send(TOPIC, value="0")
     follower = three.brokers[(three.wait_leader(TOPIC) + 1) % 3]
 
-    def until(name: str) -> None:
-        """Read the metrics until the sum of one is positive. The test's timeout ends this."""
-        while three.metrics().to_polars().filter(name=name)["value"].sum() == 0:
-            pass
+    def total(name: str) -> float:
+        return three.metrics().to_polars().filter(name=f"kafka_server_replicamanager_{name}")["value"].sum()
 
     follower.stop()
-    until("kafka_server_replicamanager_underreplicatedpartitions")
-    until("kafka_server_replicamanager_isrshrinks_total")
+    until("a partition lacks a replica", lambda: total("underreplicatedpartitions"))
+    until("the ISR has shrunk", lambda: total("isrshrinks_total"))
     follower.start()
-    until("kafka_server_replicamanager_isrexpands_total")
+    until("the ISR has grown", lambda: total("isrexpands_total"))
 
 
 def test_libraries_take_the_table(cluster: sl.Cluster) -> None:

@@ -2,7 +2,6 @@
 
 import datetime as dt
 import json
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,6 +10,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.inputs import KeptTable
 from strandline._pipelines.windows import concat
 from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
@@ -200,8 +200,14 @@ def test_a_column_of_nulls_gets_its_type_later(cluster: sl.Cluster, value_format
     assert notes.to_pylist() == [None, "late", None]
 
 
-@pytest.mark.long
-def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster) -> None:
+def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    read, positions = KeptTable.read, []
+
+    def noting(table: KeptTable, ends: Any) -> None:
+        read(table, ends)
+        positions.append(table.next.get(0))
+
+    monkeypatch.setattr(KeptTable, "read", noting)
     put(cluster, {"country": "NO"}, topic="users", key="ada")
     send(cluster, [])
     inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key="user")}
@@ -211,8 +217,7 @@ def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster) -> None:
         send(cluster, [1])
         until("the row is joined", lambda: live.status().written)
         put(cluster, None, topic="users", key="ada")
-        begun = time.monotonic()
-        until("the table had its turn", lambda: time.monotonic() > begun + 4)
+        until("the table has read the tombstone", lambda: 2 in positions)
         cluster.admin().delete_records({("users", 0): 2})
         send(cluster, [2])
         until("the row is joined", lambda: live.status().written == 2)

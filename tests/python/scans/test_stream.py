@@ -4,13 +4,13 @@ import gc
 import itertools
 import os
 import threading
-import time
 from collections.abc import Callable
 
 import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 GROUPS = itertools.count()
 
@@ -319,10 +319,7 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
         with follow(topic) as stream:
             assert stream.poll(timeout=0) is None
     # The broker, which runs in this process, notices the closed connections a moment later.
-    deadline = time.monotonic() + 20
-    while files() > before + 5 and time.monotonic() < deadline:
-        os.sched_yield()
-    assert files() <= before + 5
+    until("the files are closed", lambda: files() <= before + 5)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 
 import strandline as sl
 from strandline.types import Acl
+from support.waiting import until
 
 USERS = {"app": "secret", "other": 'odd "\\;= secret'}
 
@@ -26,11 +26,10 @@ def secure() -> Iterator[sl.Cluster]:
 
 
 def refused(error: type[Exception], **config: object) -> str:
-    """Return the sentence of the first request, which fails at once."""
-    began = time.monotonic()
-    with sl.connect(**config) as client, pytest.raises(error) as raised:  # type: ignore[arg-type]
+    """Return the error text of the first request. A client that retried it would outlast the test's timeout."""
+    patient = {**config, "default_api_timeout_ms": 3_600_000}
+    with sl.connect(**patient) as client, pytest.raises(error) as raised:  # type: ignore[arg-type]
         client.admin().list_topics()
-    assert time.monotonic() - began < 10, "it was retried"
     return str(raised.value)
 
 
@@ -175,9 +174,9 @@ def test_a_changed_certificate_is_used_without_a_restart(tmp_path: Path) -> None
         port = int(cluster.bootstrap_servers.rpartition(":")[2])
         assert ssl.get_server_certificate(("127.0.0.1", port)) in first.read_text()
         store.write_text(second.read_text())
-        deadline = time.monotonic() + 30
-        while ssl.get_server_certificate(("127.0.0.1", port)) not in second.read_text():
-            assert time.monotonic() < deadline, "it still has the old certificate"
+        until(
+            "it has the new certificate", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in second.read_text()
+        )
 
 
 def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> None:
@@ -189,9 +188,7 @@ def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> No
         port = int(cluster.bootstrap_servers.rpartition(":")[2])
 
         def until_it_has(path: Path) -> None:
-            deadline = time.monotonic() + 30
-            while ssl.get_server_certificate(("127.0.0.1", port)) not in path.read_text():
-                assert time.monotonic() < deadline, f"it does not have {path}"
+            until(f"it has {path}", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in path.read_text())
 
         until_it_has(first)
         config = {"security_protocol": "SSL", "ssl_ca_location": both}

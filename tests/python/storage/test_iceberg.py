@@ -1,6 +1,5 @@
 """Topics as Iceberg tables: other engines read what `scan()` reads."""
 
-import time
 from urllib.request import Request, urlopen
 
 import polars as pl
@@ -11,6 +10,7 @@ from pyiceberg.exceptions import ForbiddenError, NoSuchTableError, UnauthorizedE
 import strandline as sl
 from strandline.types import Acl
 from support.duckdb_iceberg import duckdb
+from support.waiting import until
 
 
 def catalog(cluster: sl.Cluster, **properties: object) -> Catalog:
@@ -141,10 +141,8 @@ def test_each_record_is_in_the_table_once_although_brokers_are_killed():
                 producer.flush()
                 broker.start()
                 cluster.wait_healthy()
-        end, rows = time.monotonic() + 60, None
-        while rows is None or rows.num_rows < 6000:
-            assert time.monotonic() < end, rows and rows.num_rows
-            rows = catalog(cluster).load_table("topics.sent").scan().to_arrow()
+        until("the table has all rows", lambda: catalog(cluster).load_table("topics.sent").scan().count() >= 6000)
+        rows = catalog(cluster).load_table("topics.sent").scan().to_arrow()
         assert rows.num_rows == 6000
         assert len(set(zip(rows["partition"].to_pylist(), rows["offset"].to_pylist(), strict=True))) == 6000
         assert sum(rows["n"].to_pylist()) == 6 * sum(range(1000))

@@ -7,7 +7,6 @@ import pickle
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 SEGMENT = 1 << 20
 #: Each record is 64 KiB, so a segment has about 16.
@@ -211,9 +211,7 @@ def test_a_follower_with_an_empty_disk_begins_behind_the_store(tmp_path: Path, s
         cluster.create_topic("flights", replication_factor=3, **TIERED)
         fill(cluster, "flights")
         leader = cluster.wait_leader("flights")
-        deadline = time.monotonic() + 20
-        while offsets(cluster, "flights", -4) < 60:
-            assert time.monotonic() < deadline
+        until("the first local segments are deleted", lambda: offsets(cluster, "flights", -4) >= 60)
         empty = next(broker for broker in cluster.brokers if broker.id != leader)
         empty.stop()
         folder = next(Path(cluster.data_dir).glob(f"**/{empty.id}/flights-0"), None) or next(

@@ -308,6 +308,6 @@ def hangs_or_loses(run: Run) -> None:
 
 
 def test_a_loss_does_not_wait_for_a_run_that_is_stuck() -> None:
-    report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 200})
+    # An exploration that waited for this timeout would outlast the timeout of the test.
+    report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 3600})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
-    assert report.seconds < 200

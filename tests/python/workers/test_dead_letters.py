@@ -174,7 +174,7 @@ def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: 
         for value in values:
             producer.send("sized-jobs", value)
     with cluster.queue("sized-jobs", group_id="sized-jobs") as queue:
-        for job in [queue.next(timeout=30) for _ in values]:
+        for job in [queue.next(timeout=WAIT) for _ in values]:
             job.reject()
     letters: list[sl.Message] = []
     with cluster.consumer("dlq.sized-jobs", auto_offset_reset="earliest") as consumer:

@@ -6,15 +6,17 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
+from itertools import islice
 from typing import Any
 
 import pytest
 
 import strandline as sl
+from strandline._control import CURRENT
 from strandline.errors import InvalidRequestError
+from support.waiting import async_until, until
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
@@ -32,25 +34,58 @@ def numbers(messages: Any) -> list[int]:
     return [int(message.value) for message in messages]
 
 
+def left(cluster: sl.Cluster, jobs: sl.Topic, group: str) -> int:
+    """Return the number of jobs that the group has neither accepted nor given up."""
+    return cluster.group(group).jobs()[jobs.name, 0].lag
+
+
+async def take(queue: sl.AsyncQueue, count: int) -> list[int]:
+    """Return the numbers of the next jobs, in ascending order."""
+    found = []
+    async for job in queue:
+        found.append(int(job.value))
+        if len(found) == count:
+            break
+    return sorted(found)
+
+
 def test_a_loop_accepts_each_job_at_its_next_turn(cluster: sl.Cluster, jobs: sl.Topic) -> None:
-    with cluster.queue(jobs.name, group_id="loop", idle_timeout=0.5) as queue:
-        assert numbers(queue) == list(range(10))
-    assert queue.counts.accepted == 10
-    with cluster.queue(jobs.name, group_id="loop", idle_timeout=0.5) as queue:
+    with cluster.queue(jobs.name, group_id="loop") as queue:
+        assert numbers(islice(queue, 10)) == list(range(10))
+    assert (queue.counts.accepted, left(cluster, jobs, "loop")) == (10, 0)
+
+
+def test_an_idle_queue_ends_its_loop_and_its_run(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def main() -> list[sl.Job]:
+        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=0.1) as queue:
+            assert await queue.next(0.1) is None
+            return [job async for job in queue]
+
+    with cluster.queue(topic.name, group_id=topic.name, idle_timeout=0.1) as queue:
         assert list(queue) == []
+        assert queue.run(print) == (0, 0)
+    assert asyncio.run(main()) == []
 
 
-def test_the_first_job_is_there_at_once(cluster: sl.Cluster, jobs: sl.Topic) -> None:
-    began = time.monotonic()
-    with cluster.queue(jobs.name, group_id="at-once") as queue:
-        assert queue.next(10) is not None
-    assert time.monotonic() - began < 5
+def test_the_first_job_waits_for_no_heartbeat_interval() -> None:
+    hour = 3_600_000
+    config = {
+        "heartbeat.interval": hour,
+        "max.heartbeat.interval": hour,
+        "session.timeout": 2 * hour,
+        "max.session.timeout": 2 * hour,
+    }
+    with sl.Cluster(config={f"group.share.{key}.ms": value for key, value in config.items()}) as cluster:
+        with cluster.producer() as producer:
+            producer.send("jobs", "0")
+        with cluster.queue("jobs", group_id="at-once") as queue:
+            assert queue.next(60) is not None
 
 
 def test_a_body_that_raises_releases_its_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     def work(limit: int) -> list[int]:
         seen = []
-        for job in cluster.queue(jobs.name, group_id="raises", idle_timeout=0.5):
+        for job in islice(cluster.queue(jobs.name, group_id="raises"), 8):
             seen.append(int(job.value))
             if len(seen) == limit:
                 raise LookupError
@@ -66,13 +101,13 @@ def test_a_loop_that_is_left_accepts_its_last_job(cluster: sl.Cluster, jobs: sl.
         if job.value == b"4":
             break
     # The first queue is still open, and gives back what it has locked ahead after a second.
-    assert sorted(numbers(cluster.queue(jobs.name, group_id="breaks", idle_timeout=2))) == list(range(5, 10))
+    assert sorted(numbers(islice(cluster.queue(jobs.name, group_id="breaks"), 5))) == list(range(5, 10))
 
 
 def test_a_body_may_decide_itself(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     deliveries: Counter[int] = Counter()
-    with cluster.queue(jobs.name, group_id="decides", idle_timeout=0.5) as queue:
-        for job in queue:
+    with cluster.queue(jobs.name, group_id="decides") as queue:
+        for job in islice(queue, 12):
             number = int(job.value)
             deliveries[number] += 1
             assert job.deliveries == deliveries[number]
@@ -97,7 +132,7 @@ def test_a_dropped_job_is_released(cluster: sl.Cluster, jobs: sl.Topic) -> None:
         assert type(copy) is sl.Message
         assert copy == job
         del job
-        again = [queue.next(5) for _ in range(10)]
+        again = [queue.next(60) for _ in range(10)]
         assert sorted(numbers(again)) == list(range(10))
 
 
@@ -105,17 +140,21 @@ def test_members_share_the_jobs_of_one_partition(cluster: sl.Cluster, jobs: sl.T
     seen: list[int] = []
     together = threading.Barrier(3, timeout=30)
 
-    def work() -> None:
-        with cluster.queue(jobs.name, group_id="shares", idle_timeout=1) as queue:
-            for job in queue:
+    def work(queue: sl.Queue) -> None:
+        with queue:
+            for count, job in enumerate(queue):
                 seen.append(int(job.value))
-                if len(seen) <= 3:
+                if count == 0:
                     # Each member has a job of the same partition.
                     together.wait()
 
-    workers = [threading.Thread(target=work) for _ in range(3)]
+    queues = [cluster.queue(jobs.name, group_id="shares") for _ in range(3)]
+    workers = [threading.Thread(target=work, args=(queue,), daemon=True) for queue in queues]
     for worker in workers:
         worker.start()
+    until("all jobs are done", lambda: len(seen) >= 10)
+    for queue in queues:
+        queue.stop()
     for worker in workers:
         worker.join()
     assert sorted(seen) == list(range(10))
@@ -134,11 +173,14 @@ def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, j
         if number == 7 or (number == 8 and tries[8] < 3):
             raise ValueError(number)
 
-    queue = cluster.queue(jobs.name, group_id="crew", idle_timeout=0.5)
+    def progress(done: int, failed: int) -> None:
+        told.append((done, failed))
+        if done + failed == 10:
+            queue.stop()
+
+    queue = cluster.queue(jobs.name, group_id="pool")
     dead = f"{jobs.name}.dead"
-    worked = queue.run(
-        handle, workers=4, retries=2, backoff=0.05, dead_letter=dead, progress=lambda *counts: told.append(counts)
-    )
+    worked = queue.run(handle, workers=4, retries=2, backoff=0.05, dead_letter=dead, progress=progress)
     assert worked == (9, 1)
     assert told[-1] == worked
     assert tries == Counter({number: 3 if number in {7, 8} else 1 for number in range(10)})
@@ -148,7 +190,7 @@ def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, j
     assert headers["__dlq.errors.message"] == b"ValueError(7)"
     assert headers["__dlq.errors.topic"] == jobs.name.encode()
     assert headers["__dlq.errors.offset"] == b"7"
-    assert list(cluster.queue(jobs.name, group_id="crew", idle_timeout=0.5)) == []
+    assert left(cluster, jobs, "pool") == 0
 
 
 def test_stop_lets_the_jobs_in_work_end(cluster: sl.Cluster, jobs: sl.Topic) -> None:
@@ -157,13 +199,15 @@ def test_stop_lets_the_jobs_in_work_end(cluster: sl.Cluster, jobs: sl.Topic) -> 
 
     def handle(job: sl.Job) -> None:
         queue.stop()
-        time.sleep(0.2)
+        control: Any = CURRENT.get()
+        until("the loop stops", lambda: control.is_stopping)
         done.append(int(job.value))
 
     assert queue.run(handle, workers=2) == (len(done), 0)
     assert 1 <= len(done) <= 2
-    left = numbers(cluster.queue(jobs.name, group_id="stops", idle_timeout=0.5))
-    assert sorted(left + done) == list(range(10))
+    assert left(cluster, jobs, "stops") == 10 - len(done)
+    rest = numbers(islice(cluster.queue(jobs.name, group_id="stops"), 10 - len(done)))
+    assert sorted(rest + done) == list(range(10))
 
 
 def test_wrong_options_are_refused(cluster: sl.Cluster, jobs: sl.Topic) -> None:
@@ -176,19 +220,24 @@ def test_wrong_options_are_refused(cluster: sl.Cluster, jobs: sl.Topic) -> None:
 
 
 def test_a_queue_may_begin_with_new_jobs(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+    def starts(group: sl.Group) -> list[int]:
+        return [lag.committed for lag in group.lag().values()]
+
     with cluster.queue(jobs.name, group_id="new", auto_offset_reset="latest") as queue, cluster.producer() as producer:
-        assert queue.next(1) is None
+        until("it has its start offset", lambda: queue.next(0.1) or starts(cluster.group("new")) == [10])
         producer.send(jobs.name, "10")
-        job = queue.next(10)
+        job = queue.next(60)
         assert job is not None
         assert job.value == b"10"
 
 
 INTERRUPTED = """
-import sys, time, strandline as sl
+import sys, threading, strandline as sl
+from strandline._control import CURRENT
 def handle(job):
     print("began", flush=True)
-    time.sleep(0.5)
+    while not CURRENT.get().is_stopping:
+        threading.Event().wait(0.01)
     print("ended", flush=True)
 with sl.connect(sys.argv[1]) as client:
     print(client.queue(sys.argv[2], group_id="interrupted").run(handle), flush=True)
@@ -207,7 +256,7 @@ def test_a_signal_ends_the_work_cleanly(cluster: sl.Cluster, jobs: sl.Topic, num
         assert (rest, errors, process.returncode) == ("ended\nWorked(done=1, failed=0)\n", "", 0)
     else:
         assert (rest, errors, process.returncode) == ("ended\n", "", -signal.SIGTERM)
-    assert len(list(cluster.queue(jobs.name, group_id="interrupted", idle_timeout=0.5))) == 9
+    assert left(cluster, jobs, "interrupted") == 9
 
 
 async def fail(queue: sl.AsyncQueue) -> None:
@@ -223,8 +272,8 @@ def test_an_async_loop_and_its_end(run: Run, cluster: sl.Cluster, jobs: sl.Topic
                 break
         with pytest.raises(LookupError):
             await fail(cluster.async_queue(jobs.name, group_id=group))
-        async with cluster.async_queue(jobs.name, group_id=group, idle_timeout=2) as queue:
-            assert sorted([int(job.value) async for job in queue]) == list(range(5, 10))
+        async with cluster.async_queue(jobs.name, group_id=group) as queue:
+            assert await take(queue, 5) == list(range(5, 10))
             assert await queue.next(0.1) is None
 
     run(main())
@@ -239,14 +288,16 @@ def test_async_workers(run: Run, cluster: sl.Cluster, jobs: sl.Topic) -> None:
         async def handle(job: sl.Job) -> None:
             nonlocal waiting
             waiting += 1
-            while waiting < 5:
-                await asyncio.sleep(0.01)
+            await async_until("five jobs are in work", lambda: waiting >= 5)
             tries[int(job.value)] += 1
             if job.value == b"7":
                 raise ValueError
 
-        queue = cluster.async_queue(jobs.name, group_id=group, idle_timeout=0.5)
-        assert await queue.run(handle, workers=5, retries=1, backoff=0.05) == (9, 1)
+        queue = cluster.async_queue(jobs.name, group_id=group)
+        worked = await queue.run(
+            handle, workers=5, retries=1, backoff=0.05, progress=lambda *counts: sum(counts) == 10 and queue.stop()
+        )
+        assert worked == (9, 1)
         assert tries == Counter({number: 2 if number == 7 else 1 for number in range(10)})
 
     run(main())
@@ -259,14 +310,14 @@ def test_a_cancelled_run_releases_its_jobs(run: Run, cluster: sl.Cluster, jobs: 
 
         async def handle(_job: sl.Job) -> None:
             began.set()
-            await asyncio.sleep(60)
+            await asyncio.Event().wait()
 
         working = asyncio.create_task(cluster.async_queue(jobs.name, group_id=group).run(handle, workers=3))
         await began.wait()
         working.cancel()
         with pytest.raises(asyncio.CancelledError):
             await working
-        async with cluster.async_queue(jobs.name, group_id=group, idle_timeout=0.5) as queue:
-            assert sorted([int(job.value) async for job in queue]) == list(range(10))
+        async with cluster.async_queue(jobs.name, group_id=group) as queue:
+            assert await take(queue, 10) == list(range(10))
 
     run(main())

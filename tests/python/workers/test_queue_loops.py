@@ -91,7 +91,7 @@ def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topi
     with queue_of(cluster, topic, 2) as queue:
         loop(code, queue)
         gc.collect()
-        job = queue.next(10)
+        job = queue.next(WAIT)
         assert (job.offset, job.deliveries) == (1, 2)
 
 
@@ -284,7 +284,7 @@ def test_a_job_whose_fetches_are_lost_reaches_the_dead_letters(cluster: sl.Clust
     cluster.admin().alter_configs(group=topic.name, set={"share.delivery.count.limit": "2"})
     with queue_of(cluster, topic, 1) as queue:
         queue.next()
-    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=10, client_id=topic.name, retry_backoff_ms=1)
+    queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT, client_id=topic.name, retry_backoff_ms=1)
     cluster.brokers[0].lose_responses("ShareFetch", times=6, client_id=topic.name)
     assert queue.run(work, dead_letter=letters.name, progress=lambda *_: queue.stop()) == (0, 1)
     assert letters.record_count == 1
@@ -322,7 +322,7 @@ def test_loops_that_would_accept_jobs_early_are_refused(cluster: sl.Cluster, top
         async def wait(_job: sl.Job) -> None:
             await asyncio.Event().wait()
 
-        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=1) as queue:
+        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=WAIT) as queue:
             await asyncio.gather(*[asyncio.create_task(wait(job)) async for job in queue])
 
     loops: list[Callable[[sl.Queue], object]] = [
@@ -337,7 +337,7 @@ def test_loops_that_would_accept_jobs_early_are_refused(cluster: sl.Cluster, top
     with ThreadPoolExecutor(4) as pool, multiprocessing.pool.ThreadPool(1) as threads:
         try:
             for loop in loops:
-                queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=1)
+                queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT)
                 with pytest.raises(TypeError, match=r"before it is done: use queue\.run"), queue:
                     loop(queue)
         finally:
@@ -383,7 +383,7 @@ def test_a_loop_that_passes_its_job_on_is_refused(cluster: sl.Cluster, topic: sl
 
 def test_a_kept_iterator_releases_the_job_of_a_body_that_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
-    with cluster.queue(topic.name, group_id=topic.name, idle_timeout=10) as queue:
+    with cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT) as queue:
         jobs = iter(queue)
         with pytest.raises(LookupError):  # noqa: PT012
             for job in jobs:
@@ -399,7 +399,7 @@ def test_a_kept_async_iterator_releases_it_too(cluster: sl.Cluster, topic: sl.To
     fill(cluster, topic, 1)
 
     async def main() -> int:
-        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=10) as queue:
+        async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=WAIT) as queue:
             jobs = aiter(queue)
             with pytest.raises(LookupError):  # noqa: PT012
                 async for job in jobs:

@@ -146,7 +146,7 @@ def test_sigterm_ends_a_child_of_a_handler(cluster: sl.Cluster, topic: sl.Topic)
     has_begun = forking.Event()
 
     def handle(_: sl.Job) -> None:
-        child = forking.Process(target=lambda: (has_begun.set(), threading.Event().wait(20)))
+        child = forking.Process(target=lambda: (has_begun.set(), threading.Event().wait(120)))
         child.start()
         has_begun.wait(60)
         child.terminate()

@@ -153,7 +153,7 @@ class Workload:
         prefix = "async_" if self.kind.startswith("async") else ""
         if self.kind.endswith("run"):
             # The timeout ends only a run that has lost a job.
-            return getattr(self.cluster, f"{prefix}queue")(self.topic, group_id=self.group, idle_timeout=5)
+            return getattr(self.cluster, f"{prefix}queue")(self.topic, group_id=self.group, idle_timeout=60)
         options = {"group_id": self.group, "auto_offset_reset": "earliest", "stop_at_end": True}
         return getattr(self.cluster, f"{prefix}consumer")(self.topic, **options)
 

@@ -6,7 +6,6 @@ import random
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any, Literal
@@ -16,6 +15,7 @@ import pytest
 import strandline as sl
 from strandline._ledger import Ledger, listed, listing
 from strandline.types import CommittedOffset
+from support.waiting import async_until, until
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
@@ -73,12 +73,12 @@ def test_a_failed_message_ends_the_work_and_only_it_is_repeated(cluster: sl.Clus
     def handle(message: sl.Message) -> None:
         tries[message.offset] += 1
         if message.offset == 7 and tries[7] < 3:
+            until("all other messages have begun", lambda: len(tries) == 30)
             raise LookupError(message.offset)
 
     with reader(cluster, topic) as consumer:
         with pytest.raises(LookupError):
-            consumer.process(handle, workers=4, order="none", retries=1, backoff=0.3)
-        # The others are done meanwhile.
+            consumer.process(handle, workers=4, order="none", retries=1, backoff=0)
         assert consumer.committed()[sl.TopicPartition(topic.name, 0)][:2] == (7, "done:1-22")
     with reader(cluster, topic) as consumer:
         assert consumer.process(handle, workers=4, order="none") == (1, 0)
@@ -112,14 +112,14 @@ def test_messages_that_fail_to_the_end_are_buried(cluster: sl.Cluster, topic: sl
 
 
 KILLED = """
-import os, sys, time, strandline as sl
+import os, sys, threading, strandline as sl
 def handle(message):
     if message.offset == 4:
         os.write(1, b"slow\\n")
-        time.sleep(60)
+        threading.Event().wait()
     os.write(1, b"%d\\n" % message.offset)
 with sl.connect(sys.argv[1]) as client:
-    client.consumer(sys.argv[2], group_id="killed", auto_offset_reset="earliest", session_timeout_ms=6000).process(
+    client.consumer(sys.argv[2], group_id="killed", auto_offset_reset="earliest").process(
         handle, workers=4, order="none"
     )
 """
@@ -132,13 +132,15 @@ def test_a_killed_process_repeats_only_what_was_not_done(cluster: sl.Cluster, to
     ) as process:
         assert process.stdout is not None
         seen = [process.stdout.readline() for _ in range(30)]
-        deadline = time.monotonic() + 30
         partition = sl.TopicPartition(topic.name, 0)
         with cluster.consumer(group_id="killed") as other:
-            while other.committed([partition]).get(partition, ())[:2] != (4, "done:1-25"):
-                assert time.monotonic() < deadline
-                time.sleep(0.05)
+            until(
+                "the others are committed",
+                lambda: other.committed([partition]).get(partition, ())[:2] == (4, "done:1-25"),
+            )
         process.kill()
+    [member] = cluster.group("killed").describe().members
+    cluster.brokers[0].end_session("killed", member.member_id)
     assert sorted(seen, key=str) == sorted(["slow\n", *(f"{n}\n" for n in range(30) if n != 4)], key=str)
     left: list[int] = []
     consumer = cluster.consumer(topic.name, group_id="killed", stop_at_end=True)
@@ -159,8 +161,7 @@ def test_tasks_process_messages_side_by_side(run: Run, cluster: sl.Cluster, topi
         async def handle(message: sl.Message) -> None:
             nonlocal waiting
             waiting += 1
-            while waiting < 5:
-                await asyncio.sleep(0.001)
+            await async_until("five messages are in work", lambda: waiting >= 5)
             seen[message.key].append(message.offset)
 
         async with cluster.async_consumer(topic.name, **options) as consumer:  # type: ignore[arg-type]
