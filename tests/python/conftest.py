@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import shutil
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Literal, TypeAlias, TypeVar
 
@@ -9,6 +10,8 @@ import pytest
 import uvloop
 
 import strandline as sl
+from support.brokers import Missing
+from support.compare import absent
 
 T = TypeVar("T")
 Isolation: TypeAlias = Literal["thread", "process"]
@@ -39,6 +42,17 @@ def three(isolation: Isolation) -> Iterator[sl.Cluster]:
         replica_lag_time_max_ms=2000,
     ) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="session")
+def needs() -> Callable[[str], None]:
+    """Returns a function that skips a `peer` test if a program is not installed. In CI the test fails instead."""
+
+    def needs(program: str) -> None:
+        if shutil.which(program) is None:
+            absent(Missing(f"{program} is not installed: `make setup` installs it"))
+
+    return needs
 
 
 @pytest.fixture

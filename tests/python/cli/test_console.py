@@ -1,6 +1,7 @@
 """The console in a browser: what people do with its page, and hostile text in it.
 
-Needs Chromium and ChromeDriver. Without them the tests are skipped with the reason; if `CI=true`, they fail.
+The tests marked `peer` need Chromium and ChromeDriver. If these are missing, the tests are skipped with the
+reason; if `CI=true`, they fail.
 """
 
 import csv
@@ -28,7 +29,9 @@ from selenium.webdriver.common.by import By
 
 import strandline as sl
 from support.backups import TIERED, settings, tier
+from support.brokers import Missing
 from support.browser import Page, start_browser
+from support.compare import absent
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 MILLION = 1_000_000
@@ -41,9 +44,7 @@ def browser() -> Iterator[webdriver.Chrome]:
     try:
         browser = start_browser()
     except FileNotFoundError as missing:
-        if os.environ.get("CI") == "true":
-            pytest.fail(str(missing), pytrace=False)
-        pytest.skip(str(missing))
+        absent(Missing(str(missing)))
     yield browser
     browser.quit()
 
@@ -77,6 +78,7 @@ def fetch(url: str, body: bytes | None = None, **headers: str) -> tuple[int, str
         return error.code, error.read().decode()
 
 
+@pytest.mark.peer
 def test_a_person_finds_a_record_by_its_key(page: Page, million: sl.Topic) -> None:
     page.open()
     page.click(million.name)
@@ -90,6 +92,7 @@ def test_a_person_finds_a_record_by_its_key(page: Page, million: sl.Topic) -> No
     page.see("1 match in 1\u202f000\u202f000 records")
 
 
+@pytest.mark.peer
 def test_a_topic_of_a_million_records_is_read_in_pages(page: Page, million: sl.Topic) -> None:
     page.open(f"#/topics/{million.name}")
     page.see("12 partitions", "1\u202f000\u202f000 records", "999\u202f950 more")
@@ -104,6 +107,7 @@ def test_a_topic_of_a_million_records_is_read_in_pages(page: Page, million: sl.T
     page.until("the fifth day", lambda: [row[3] for row in page.rows("Records")][:2] == [f"N{first}", f"N{first + 1}"])
 
 
+@pytest.mark.peer
 def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("followed", partitions=2, retention_ms=-1)
     with cluster.producer() as producer:
@@ -129,6 +133,7 @@ def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) ->
     assert re.search("now 5, at most 40 records", chart.get_attribute("aria-label") or "")
 
 
+@pytest.mark.peer
 def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("queued", retention_ms=-1)
     with cluster.producer() as producer:
@@ -145,6 +150,7 @@ def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> N
     assert page.rows("Partitions") == [["queued", "0", "1", "3", "2", "2", "0", "1", "0 ms"]]
 
 
+@pytest.mark.peer
 def test_a_topic_shows_its_remote_part_and_its_table(browser: webdriver.Chrome, tmp_path: Path) -> None:
     with sl.Cluster(**settings(tmp_path)) as cluster, cluster.console() as console:
         cluster.create_topic("tiered", config={**TIERED, "iceberg.mode": "key_value"})
@@ -158,6 +164,7 @@ def test_a_topic_shows_its_remote_part_and_its_table(browser: webdriver.Chrome, 
         page.see("local, 2.1 kB remote", "Iceberg table topics.tiered, 5")
 
 
+@pytest.mark.peer
 def test_new_records_appear_in_the_live_view(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("lively")
     page.open(f"#/topics/{topic.name}")
@@ -170,6 +177,7 @@ def test_new_records_appear_in_the_live_view(page: Page, cluster: sl.Cluster) ->
             page.until(value, lambda value=value: page.rows("Records")[:1] and page.rows("Records")[0][4] == value)
 
 
+@pytest.mark.peer
 def test_hostile_text_stays_text(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("hostile")
     value = json.dumps({MARKUP: [MARKUP]})
@@ -211,6 +219,7 @@ def test_hostile_text_stays_text(page: Page, cluster: sl.Cluster) -> None:
     ]
 
 
+@pytest.mark.peer
 def test_an_export_has_every_partition_once(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("wide", partitions=150)
     with cluster.producer() as producer:
@@ -222,6 +231,7 @@ def test_an_export_has_every_partition_once(page: Page, cluster: sl.Cluster) -> 
     page.see("1 match in 150 records")
 
 
+@pytest.mark.peer
 def test_a_console_only_reads_unless_changes_are_switched_on(page: Page, topic: sl.Topic) -> None:
     configs, control = f"{page.url}api/topics/{topic.name}/configs", f"{page.url}api/control"
     origin = page.url.rstrip("/")
@@ -245,6 +255,7 @@ def test_letters_are_shown_and_found_where_json_escapes_them(cluster: sl.Cluster
         assert json.loads(first)["value"]["text"] == values[0]
 
 
+@pytest.mark.peer
 def test_keys_and_values_with_schemas_are_json(browser: webdriver.Chrome) -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.console() as console, cluster.producer() as producer:
         registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
@@ -283,6 +294,7 @@ def test_other_websites_are_refused(cluster: sl.Cluster) -> None:
         fetch(console.url)
 
 
+@pytest.mark.peer
 def test_a_person_kills_a_broker_and_moves_the_clock(browser: webdriver.Chrome) -> None:
     with sl.Cluster(brokers=3, clock="manual") as cluster, cluster.console(allow_changes=True) as console:
         topic = cluster.create_topic("replicated", replication_factor=3)
@@ -309,6 +321,7 @@ def test_a_person_kills_a_broker_and_moves_the_clock(browser: webdriver.Chrome) 
         page.until("the retention", lambda: topic.record_count == 0)
 
 
+@pytest.mark.peer
 def test_the_command_shows_any_cluster(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
     # The first page of the table has it, however many topics the other tests have left.
     cluster.create_topic("0-command")
@@ -327,6 +340,7 @@ def test_the_command_shows_any_cluster(browser: webdriver.Chrome, cluster: sl.Cl
         assert console.wait(30) == 0
 
 
+@pytest.mark.peer
 def test_a_notebook_shows_the_page(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
     cluster.create_topic("0-notebook")
     with cluster.console() as console:
@@ -351,6 +365,7 @@ def test_a_notebook_shows_the_page(browser: webdriver.Chrome, cluster: sl.Cluste
                 notebook.shutdown()
 
 
+@pytest.mark.peer
 def test_a_person_sees_what_a_version_of_a_subject_has_changed(browser: webdriver.Chrome) -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer, cluster.console() as console:
         for frame in (pl.DataFrame({"id": [1]}), pl.DataFrame({"id": [1], "city": ["Oslo"]})):

@@ -1,6 +1,7 @@
 """Many rounds of unfinished work: afterwards the process uses no more than after the first forty.
 
-Each kind runs in a process of its own, because other tests would disturb the measurement.
+The rounds run in a process of their own, because other tests would disturb the measurement. `make test` runs all kinds
+of work in one process. `make soak` also runs each kind alone, which shows the kind that leaks.
 """
 
 import subprocess
@@ -183,11 +184,21 @@ WAYS = {
 }
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("way", WAYS.values(), ids=WAYS.keys())
-def test_nothing_leaks_over_many_rounds(way: str) -> None:
-    script = textwrap.dedent(BEGIN) + textwrap.indent(textwrap.dedent(way), "    ") + textwrap.dedent(END)
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=120, check=False)
+def check(*ways: str) -> None:
+    """Run these kinds of work in each round, and fail if the process has grown."""
+    work = textwrap.indent("".join(map(textwrap.dedent, ways)), "    ")
+    script = textwrap.dedent(BEGIN) + work + textwrap.dedent(END)
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.endswith("well\n")
     assert done.stderr == ""
+
+
+def test_nothing_leaks_over_rounds_of_all_kinds() -> None:
+    check(*WAYS.values())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", WAYS.values(), ids=WAYS.keys())
+def test_nothing_leaks_over_many_rounds(way: str) -> None:
+    check(way)

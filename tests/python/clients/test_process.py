@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import pytest
 
 import strandline as sl
+from support.soak import TIMES
 
 
 def run(script: str, *arguments: str, timeout: float = 60) -> subprocess.CompletedProcess[str]:
@@ -144,9 +145,10 @@ OPEN = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("left", OPEN.values(), ids=OPEN.keys())
 def test_an_exit_with_open_objects_is_quiet_and_leaves_no_folder(left: str) -> None:
-    for _ in range(4):
+    for _ in range(TIMES):
         done = run(PREPARE + SENT + ASYNC + f"    {left}\n    print(cluster.data_dir)\n")
         assert (done.returncode, done.stderr) == (0, "")
         assert not os.path.exists(done.stdout.strip())

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import strandline as sl
+from support.soak import TIMES
 
 
 def strandline_threads() -> int:
@@ -134,8 +135,8 @@ def test_a_producer_keeps_its_cluster_alive() -> None:
     producer.close()
 
 
-@pytest.mark.long
-def test_fifty_clusters_leave_nothing_behind() -> None:
+@pytest.mark.soak
+def test_many_clusters_leave_nothing_behind() -> None:
     def live() -> None:
         with sl.Cluster() as cluster:
             cluster.create_topic("t", partitions=2)
@@ -147,7 +148,7 @@ def test_fifty_clusters_leave_nothing_behind() -> None:
     for _ in range(3):
         live()
     files, threads = open_files(), strandline_threads()
-    for _ in range(50):
+    for _ in range(10 * TIMES):
         live()
     assert open_files() <= files + 3
     assert strandline_threads() <= threads + 4

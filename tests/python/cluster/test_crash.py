@@ -13,15 +13,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from confluent_kafka import admin
 
-from support.brokers import Missing, read_line, strandline_binary, tail
+from support.brokers import read_line, strandline_binary, tail
 from support.load import PARTITIONS, Load, read_all
-
-confluent_kafka = pytest.importorskip("confluent_kafka")
-admin = pytest.importorskip("confluent_kafka.admin")
+from support.soak import TIMES
 
 SEED = int(os.environ.get("STRANDLINE_CRASH_SEED", "20"))
-ROUNDS = int(os.environ.get("STRANDLINE_CRASH_ROUNDS", "50"))
+ROUNDS = 10 * TIMES
 PATIENCE = 30.0
 
 
@@ -29,15 +28,9 @@ class Serving:
     """A running `strandline serve` with a data dir."""
 
     def __init__(self, folder: Path, port: int = 0) -> None:
-        try:
-            binary = strandline_binary()
-        except Missing as missing:
-            if os.environ.get("CI") == "true":
-                raise
-            pytest.skip(str(missing))
         self.data_dir = folder / "data"
         self.log = folder / "strandline.log"
-        command = [str(binary), "serve", "--listen", f"127.0.0.1:{port}", "--data-dir", str(self.data_dir)]
+        command = [str(strandline_binary()), "serve", "--listen", f"127.0.0.1:{port}", "--data-dir", str(self.data_dir)]
         # Small segments, so that some crashes happen while a segment is closed.
         command += ["--override", "log.segment.bytes=1048576"]
         self.logged_before = self.log.stat().st_size if self.log.exists() else 0
@@ -87,6 +80,7 @@ def create(broker: Serving, topic: str) -> None:
     client.create_topics([admin.NewTopic(topic, PARTITIONS, 1)])[topic].result(PATIENCE)
 
 
+@pytest.mark.soak
 def test_acknowledged_records_survive_kill_9_once_and_in_order(tmp_path: Path, brokers: list[Serving]) -> None:
     dice = random.Random(SEED)
     broker = Serving(tmp_path)

@@ -190,8 +190,7 @@ def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
     Those of one process hang while the path with `-PID` exists.
     """
-    if shutil.which("cc") is None:
-        pytest.skip("the slow disk needs a C compiler")
+    # Rust links with `cc`, so each machine that builds the wheel has it.
     switch, library = tmp_path / "slow", tmp_path / "slow.so"
     command = ["cc", "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-x", "c", "-", "-o", str(library)]
     subprocess.run(command, input=SLOW_SYNCS, text=True, check=True)
@@ -230,7 +229,7 @@ def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path
         switch.unlink()
 
 
-@pytest.mark.parametrize("is_active", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_active", [False, True])
 def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(tmp_path: Path, switch: Path, is_active: bool) -> None:
     with processes(tmp_path / "data") as cluster:
         cluster.wait_healthy()

@@ -61,7 +61,6 @@ def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
-    pytest.importorskip("pyright")
     config = {"typeCheckingMode": "strict", "reportMissingTypeStubs": False, "reportMissingModuleSource": False}
     (checked(tmp_path) / "pyrightconfig.json").write_text(json.dumps(config))
     # pyarrow has no types, and pyright reports unknown types as errors. These stubs have only the types that the

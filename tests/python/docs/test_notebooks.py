@@ -133,11 +133,7 @@ def test_all_notebooks_are_known() -> None:
     assert {path.stem for path in NOTEBOOKS} == SHOWN.keys()
 
 
-# The explorer depends on the timers of its program's client, which a loaded machine delays.
-RUNS = [pytest.param(it, marks=[pytest.mark.alone] * (SHOWN.get(it.stem) is of_tests)) for it in NOTEBOOKS]
-
-
-@pytest.mark.parametrize("path", RUNS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path) -> None:
     environment = {**os.environ, "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
     done = subprocess.run(

@@ -10,8 +10,6 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-import pytest
-
 import strandline
 from support import ROOT
 
@@ -68,7 +66,6 @@ def test_a_missing_docstring_is_found() -> None:
 
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
-    pytest.importorskip("mypy")
     # Libraries that are imported only for type checking, and have no types of their own; aliases of a
     # `Literal`, which stubtest takes for a union; the modules that import Ray or Spark; and cached functions.
     allowed = tmp_path / "allowed"

@@ -16,6 +16,7 @@ import pytest
 
 import strandline as sl
 from strandline._pipelines import service
+from support import soak
 from support.pipelines import TIMES, copy, pipeline, run, send, written
 from support.waiting import until
 
@@ -203,7 +204,6 @@ def test_the_command_catches_up(
     assert "two pipelines named 'p'" in capsys.readouterr().err
 
 
-@pytest.mark.long
 def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
     send(cluster, [100, 1500])
     command = [sys.executable, "-c", "import sys, strandline_command as it; sys.exit(it.main())", "run"]
@@ -217,11 +217,12 @@ def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path:
     assert process.returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path: Path) -> None:
-    times = list(range(0, 300_001, 100))
+    kills = 1 + soak.TIMES
+    times = list(range(0, 60_000 * kills + 1, 100))
     send(cluster, times)
-    for count in range(200, 2000, 400):
+    for count in range(200, 400 * kills, 400):
         with subprocess.Popen([sys.executable, "-m", "strandline", "run", program(cluster, tmp_path)]) as process:
             try:
                 until("it has written more", lambda count=count: len(written(cluster)) >= count)
@@ -231,7 +232,6 @@ def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path:
     assert run(cluster, inputs=inputs) == times[:-1]
 
 
-@pytest.mark.long
 def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -> None:
     three.create_topic("in", replication_factor=3)
     times = list(range(0, 100_001, 100))

@@ -1,9 +1,10 @@
 """Scans as sources of Dask, Ray and Spark. Ray probes the network when it starts, so only its tasks are run."""
 
+import importlib.util
 import json
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.brokers import Missing
+from support.compare import absent
 
 # A field and a double in one record that no sample has.
 ROWS = [
@@ -73,7 +76,10 @@ def test_the_read_tasks_of_ray_have_all_rows(scan: sl.Scan, monkeypatch: pytest.
 
 
 @pytest.fixture(scope="module")
-def spark() -> Iterator[Any]:
+def spark(needs: Callable[[str], None]) -> Iterator[Any]:
+    needs("java")
+    if importlib.util.find_spec("pyspark") is None:
+        absent(Missing("pyspark is not installed: `make test-peers` installs it"))
     from pyspark.sql import SparkSession
 
     with pytest.MonkeyPatch.context() as patch:
@@ -84,7 +90,7 @@ def spark() -> Iterator[Any]:
             yield session
 
 
-@pytest.mark.long
+@pytest.mark.peer
 def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> None:
     reader = spark.read.format("strandline").options(bootstrap_servers=cluster.bootstrap_servers, value="json")
     table = reader.load(scan.topic).toArrow()
@@ -94,7 +100,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
         reader.option("sasl.password", "secret").load(scan.topic)
 
 
-@pytest.mark.long
+@pytest.mark.peer
 def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
     topic = cluster.create_topic("engines-stream", partitions=2)
     options = {"bootstrap_servers": cluster.bootstrap_servers, "value": "json", "start": "earliest"}

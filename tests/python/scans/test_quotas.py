@@ -4,12 +4,11 @@ import socket
 import struct
 
 import pyarrow as pa
-import pytest
 
 import strandline as sl
 
 #: Bytes per second, of which one second's worth may pass at once.
-RATE = 1_000_000
+RATE = 250_000
 
 
 def set_quota(address: str, key: str) -> None:
@@ -24,18 +23,17 @@ def set_quota(address: str, key: str) -> None:
         assert broker.recv(4096)[16:18] == b"\0\0"
 
 
-@pytest.mark.alone
 def test_a_quota_makes_tables_slower_and_does_not_fail_them() -> None:
     rows = pa.table({"text": [str(number) * 250 for number in range(1000, 4000)]})
     # The timeouts are shorter than the pauses that the quotas cause.
     with (
         sl.Cluster(quota_window_num=2) as cluster,
-        sl.connect(cluster.bootstrap_servers, request_timeout_ms=300) as client,
+        sl.connect(cluster.bootstrap_servers, request_timeout_ms=1500) as client,
         cluster.producer() as producer,
     ):
         producer.send_table("texts", rows, value="text")
         for key in ("consumer_byte_rate", "producer_byte_rate"):
             set_quota(cluster.bootstrap_servers, key)
-        with client.producer(delivery_timeout_ms=600, max_block_ms=500, buffer_memory=1_000_000, linger_ms=0) as slow:
+        with client.producer(delivery_timeout_ms=3000, max_block_ms=2500, buffer_memory=1_000_000, linger_ms=0) as slow:
             sent = slow.send_table("copy", client.topic("texts").scan(value="utf8", columns=["value"]), value="value")
         assert (sent.rows, sent.failed) == (len(rows), [])

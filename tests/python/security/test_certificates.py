@@ -1,14 +1,18 @@
 """Certificates and keys as people have them: made with `openssl` and `keytool`, in every form and order."""
 
 import shutil
+import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import strandline as sl
+from support.waiting import until
+
+pytestmark = pytest.mark.peer
 
 RSA = "-newkey rsa:2048 -nodes"
 EC = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
@@ -17,6 +21,11 @@ EC = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
 def openssl(folder: Path, command: str) -> None:
     """Run a command of openssl in a folder."""
     subprocess.run(["openssl", *command.split()], check=True, capture_output=True, cwd=folder)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _has_openssl(needs: Callable[[str], None]) -> None:
+    needs("openssl")
 
 
 @pytest.fixture(scope="module")
@@ -101,8 +110,8 @@ def test_certificates_and_keys_may_be_in_der(made: Path, mutual: sl.Cluster) -> 
         assert client.admin().list_topics() == []
 
 
-@pytest.mark.skipif(not shutil.which("keytool"), reason="there is no keytool of Java here")
-def test_a_store_of_java_is_read(made: Path, mutual: sl.Cluster) -> None:
+def test_a_store_of_java_is_read(made: Path, mutual: sl.Cluster, needs: Callable[[str], None]) -> None:
+    needs("keytool")
     openssl(made, "pkcs12 -export -in app.pem -inkey app.key -certfile sub.pem -passout pass:hush12 -out j.p12")
     store = "-importkeystore -srckeystore j.p12 -srcstorepass hush12 -destkeystore j.jks -deststoretype JKS"
     trust = "-importcert -noprompt -file root.pem -alias root -keystore trust.jks -storetype JKS"
@@ -151,4 +160,68 @@ def test_an_unusual_certificate_is_checked_like_any_other(made: Path, mutual: sl
     ]:
         config: dict[str, Any] = {"security_protocol": "SSL", "ssl_ca_location": made / authority, **own}
         with sl.connect(servers, **config) as client, pytest.raises(sl.errors.TlsError, match=sentence):
+            client.admin().list_topics()
+
+
+def certificate(folder: Path, name: str) -> Path:
+    """Make a self-signed certificate, with its key in the same file."""
+    key, path = folder / f"{name}.key", folder / f"{name}.pem"
+    subject = ["-subj", f"/CN={name}", "-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
+    kind = ["-newkey", "rsa:2048", "-nodes", "-days", "2"]
+    command = ["openssl", "req", "-x509", *kind, *subject, "-keyout", str(key), "-out", str(path)]
+    subprocess.run(command, check=True, capture_output=True)
+    path.write_text(path.read_text() + key.read_text())
+    return path
+
+
+def test_a_changed_certificate_is_used_without_a_restart(tmp_path: Path) -> None:
+    first, second, store = certificate(tmp_path, "first"), certificate(tmp_path, "second"), tmp_path / "store.pem"
+    store.write_text(first.read_text())
+    keys = {"ssl_keystore_location": store, "ssl_truststore_location": store}
+    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
+        port = int(cluster.bootstrap_servers.rpartition(":")[2])
+        assert ssl.get_server_certificate(("127.0.0.1", port)) in first.read_text()
+        store.write_text(second.read_text())
+        until(
+            "it has the new certificate", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in second.read_text()
+        )
+
+
+def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> None:
+    first, second, both = certificate(tmp_path, "first"), certificate(tmp_path, "second"), tmp_path / "both.pem"
+    both.write_text(first.read_text() + second.read_text())
+    keys = {"ssl_keystore_location": first, "ssl_truststore_location": both}
+    key = "listener.name.ssl.ssl.keystore.location"
+    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
+        port = int(cluster.bootstrap_servers.rpartition(":")[2])
+
+        def until_it_has(path: Path) -> None:
+            until(f"it has {path}", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in path.read_text())
+
+        until_it_has(first)
+        config = {"security_protocol": "SSL", "ssl_ca_location": both}
+        with sl.connect(cluster.bootstrap_servers, **config) as client:
+            admin = client.admin()
+            admin.alter_configs(broker=1, set={key: str(second)})
+            until_it_has(second)
+            with pytest.raises(sl.KafkaError, match=r"none\.pem"):
+                admin.alter_configs(broker=1, set={key: str(tmp_path / "none.pem")})
+            with pytest.raises(sl.KafkaError, match="for each broker"):
+                admin.alter_configs(all_brokers=True, set={key: str(first)})
+            assert admin.describe_configs(broker=1)[key].value == str(second)
+        # The properties still name the first one.
+        first.unlink()
+        cluster.brokers[0].stop()
+        cluster.brokers[0].start()
+        until_it_has(second)
+
+
+def test_a_client_certificate_is_a_user(tmp_path: Path) -> None:
+    server, client = certificate(tmp_path, "server"), certificate(tmp_path, "client")
+    keys = {"ssl_keystore_location": server, "ssl_truststore_location": client, "ssl_client_auth": "required"}
+    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
+        config = {"bootstrap_servers": cluster.bootstrap_servers, "security_protocol": "SSL", "ssl_ca_location": server}
+        with sl.connect(**config, ssl_keystore_location=client) as known:
+            assert known.admin().list_topics() == []
+        with sl.connect(**config) as client, pytest.raises(sl.errors.TlsError, match="requires a client certificate"):
             client.admin().list_topics()

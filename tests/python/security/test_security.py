@@ -2,7 +2,6 @@
 
 import datetime
 import socket
-import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,7 +11,6 @@ import pytest
 
 import strandline as sl
 from strandline.types import Acl
-from support.waiting import until
 
 USERS = {"app": "secret", "other": 'odd "\\;= secret'}
 
@@ -153,66 +151,3 @@ def test_a_silent_client_does_not_delay_others(secure: sl.Cluster) -> None:
     host, _, port = secure.bootstrap_servers.rpartition(":")
     with socket.create_connection((host, int(port))), sl.connect(**secure.client_config()) as client:
         assert "flights" in client.admin().list_topics()
-
-
-def certificate(folder: Path, name: str) -> Path:
-    """Make a self-signed certificate, with its key in the same file."""
-    key, path = folder / f"{name}.key", folder / f"{name}.pem"
-    subject = ["-subj", f"/CN={name}", "-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
-    kind = ["-newkey", "rsa:2048", "-nodes", "-days", "2"]
-    command = ["openssl", "req", "-x509", *kind, *subject, "-keyout", str(key), "-out", str(path)]
-    subprocess.run(command, check=True, capture_output=True)
-    path.write_text(path.read_text() + key.read_text())
-    return path
-
-
-def test_a_changed_certificate_is_used_without_a_restart(tmp_path: Path) -> None:
-    first, second, store = certificate(tmp_path, "first"), certificate(tmp_path, "second"), tmp_path / "store.pem"
-    store.write_text(first.read_text())
-    keys = {"ssl_keystore_location": store, "ssl_truststore_location": store}
-    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
-        port = int(cluster.bootstrap_servers.rpartition(":")[2])
-        assert ssl.get_server_certificate(("127.0.0.1", port)) in first.read_text()
-        store.write_text(second.read_text())
-        until(
-            "it has the new certificate", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in second.read_text()
-        )
-
-
-def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> None:
-    first, second, both = certificate(tmp_path, "first"), certificate(tmp_path, "second"), tmp_path / "both.pem"
-    both.write_text(first.read_text() + second.read_text())
-    keys = {"ssl_keystore_location": first, "ssl_truststore_location": both}
-    key = "listener.name.ssl.ssl.keystore.location"
-    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
-        port = int(cluster.bootstrap_servers.rpartition(":")[2])
-
-        def until_it_has(path: Path) -> None:
-            until(f"it has {path}", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in path.read_text())
-
-        until_it_has(first)
-        config = {"security_protocol": "SSL", "ssl_ca_location": both}
-        with sl.connect(cluster.bootstrap_servers, **config) as client:
-            admin = client.admin()
-            admin.alter_configs(broker=1, set={key: str(second)})
-            until_it_has(second)
-            with pytest.raises(sl.KafkaError, match=r"none\.pem"):
-                admin.alter_configs(broker=1, set={key: str(tmp_path / "none.pem")})
-            with pytest.raises(sl.KafkaError, match="for each broker"):
-                admin.alter_configs(all_brokers=True, set={key: str(first)})
-            assert admin.describe_configs(broker=1)[key].value == str(second)
-        # The properties still name the first one.
-        first.unlink()
-        cluster.brokers[0].stop()
-        cluster.brokers[0].start()
-        until_it_has(second)
-
-
-def test_a_client_certificate_is_a_user(tmp_path: Path) -> None:
-    server, client = certificate(tmp_path, "server"), certificate(tmp_path, "client")
-    keys = {"ssl_keystore_location": server, "ssl_truststore_location": client, "ssl_client_auth": "required"}
-    with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
-        config = {"bootstrap_servers": cluster.bootstrap_servers, "security_protocol": "SSL", "ssl_ca_location": server}
-        with sl.connect(**config, ssl_keystore_location=client) as known:
-            assert known.admin().list_topics() == []
-        assert "requires a client certificate" in refused(sl.errors.TlsError, **config)

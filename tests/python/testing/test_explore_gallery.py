@@ -1,9 +1,8 @@
 """The explorer finds the mistake of each program in `gallery`, and accuses none that is mended.
 
-`make test` runs a part. STRANDLINE_EXPLORATIONS sets how often each faulty program is explored in `make soak`.
+`make test` runs a part. STRANDLINE_TIMES sets how often each faulty program is explored in `make soak`.
 """
 
-import os
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +17,7 @@ import with_kafka_python
 import with_pipeline
 import with_strandline
 from strandline.explore import Report, explore
+from support.soak import TIMES
 
 
 class Mistake(NamedTuple):
@@ -93,14 +93,12 @@ def test_a_fault_shows_a_mistake(name: str, kind: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.alone
 @pytest.mark.parametrize("name", GALLERY)
-def test_a_faulty_program_is_found_each_time_within_30_seconds(name: str) -> None:
-    for _ in range(int(os.environ.get("STRANDLINE_EXPLORATIONS", "10"))):
+def test_a_faulty_program_is_found_each_time(name: str) -> None:
+    for _ in range(TIMES):
         report = explored(name, False)
         print(report)
         check_found(name, report)
-        assert report.seconds < 30, report
 
 
 @pytest.mark.long

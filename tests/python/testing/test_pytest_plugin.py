@@ -386,7 +386,6 @@ def test_a_report_also_describes_a_closed_cluster(pytester: pytest.Pytester) -> 
 
 
 def test_workers_have_clusters_of_their_own(pytester: pytest.Pytester) -> None:
-    pytest.importorskip("xdist")
     pytester.makepyfile(
         """
         import os
