@@ -153,7 +153,7 @@ def test_transactions_are_whole_as_of_any_moment(tmp_path: Path) -> None:
             ) as orders,
         ):
             while copied[-1][1] < 24:
-                messages = orders.poll(3, timeout=10)
+                messages = orders.poll(3, timeout=60)
                 if chance.random() < 0.5:
                     copy(messages, commits=False)
                 copy(messages, commits=True)

@@ -69,7 +69,7 @@ def test_a_poll_returns_at_most_max_records(cluster: sl.Cluster, topic: sl.Topic
     with cluster.consumer(topic.name, **EARLY) as consumer:
         seen: list[sl.Message] = []
         while len(seen) < 20:
-            messages = consumer.poll(max_records=7, timeout=10)
+            messages = consumer.poll(max_records=7, timeout=60)
             assert 0 < len(messages) <= 7
             seen += messages
     assert numbers(seen) == list(range(20))

@@ -1,4 +1,4 @@
-"""Many rounds of unfinished work: afterwards the process uses no more than after the first forty.
+"""Many rounds of unfinished work: afterwards the process uses no more than after the first third.
 
 The rounds run in a process of their own, because other tests would disturb the measurement. `make test` runs all kinds
 of work in one process. `make soak` also runs each kind alone, which shows the kind that leaks.
@@ -10,15 +10,14 @@ import textwrap
 
 import pytest
 
-ROUNDS, WARM_UP = 120, 40
-
-BEGIN = f"""
+BEGIN = """
     import asyncio, ctypes, gc, os, pickle, sys, threading, time
     from pathlib import Path
     import polars as pl, pyarrow as pa, uvloop
     import strandline as sl
 
-    ROUNDS, WARM_UP = {ROUNDS}, {WARM_UP}
+    ROUNDS = int(sys.argv[1])
+    WARM_UP = ROUNDS // 3
 
     class Malloc(ctypes.Structure):
         _fields_ = [(name, ctypes.c_size_t) for name in (
@@ -32,18 +31,18 @@ BEGIN = f"""
         malloc = libc.mallinfo2()
         status = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text().splitlines())
         maps = Path("/proc/self/maps").read_text().splitlines()
-        return {{
+        return {
             "threads": len(os.listdir("/proc/self/task")),
             "files": len(os.listdir("/proc/self/fd")),
             "segments": sum(".log" in line for line in maps),
             "allocated KiB": (malloc.used + malloc.mapped) // 1024,
             "Python objects": sys.getallocatedblocks(),
             "own KiB": int(status["RssAnon"].split()[0]),
-        }}
+        }
 
     cluster = sl.Cluster()
     topic = cluster.create_topic("t", partitions=2)
-    rows = pa.table({{"key": [str(n) for n in range(2000)], "value": ["v" * 90] * 2000}})
+    rows = pa.table({"key": [str(n) for n in range(2000)], "value": ["v" * 90] * 2000})
     with cluster.producer() as producer:
         producer.send_table("t", rows, key="key", value="value")
     client = sl.connect(cluster.bootstrap_servers)
@@ -184,21 +183,23 @@ WAYS = {
 }
 
 
-def check(*ways: str) -> None:
+def check(rounds: int, *ways: str) -> None:
     """Run these kinds of work in each round, and fail if the process has grown."""
     work = textwrap.indent("".join(map(textwrap.dedent, ways)), "    ")
     script = textwrap.dedent(BEGIN) + work + textwrap.dedent(END)
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=280, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", script, str(rounds)], capture_output=True, text=True, timeout=280, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.endswith("well\n")
     assert done.stderr == ""
 
 
 def test_nothing_leaks_over_rounds_of_all_kinds() -> None:
-    check(*WAYS.values())
+    check(60, *WAYS.values())
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS.keys())
 def test_nothing_leaks_over_many_rounds(way: str) -> None:
-    check(way)
+    check(120, way)

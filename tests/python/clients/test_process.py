@@ -96,8 +96,9 @@ def test_ctrl_c_ends_a_wait(wait: str) -> None:
         PREPARE
         + ASYNC
         + f"""
-    import pyarrow
-    table = pyarrow.table({{"v": ["a"]}})
+    if {"send_table" in wait}:
+        import pyarrow
+        table = pyarrow.table({{"v": ["a"]}})
     lingering = cluster.producer(linger_ms=100_000, delivery_timeout_ms=200_000)
     unreachable = sl.connect("127.0.0.1:1").producer(max_block_ms=100_000)
     threading.Timer(0.3, lambda: print("waiting")).start()

@@ -11,9 +11,6 @@ from pathlib import Path
 from types import ModuleType
 
 import strandline
-from support import ROOT
-
-PYPROJECT = ROOT / "pyproject.toml"
 
 
 def modules() -> list[ModuleType]:
@@ -66,13 +63,21 @@ def test_a_missing_docstring_is_found() -> None:
 
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
-    # Libraries that are imported only for type checking, and have no types of their own; aliases of a
-    # `Literal`, which stubtest takes for a union; the modules that import Ray or Spark; and cached functions.
+    # Libraries that are imported only for type checking; aliases of a `Literal`, which stubtest takes for a union;
+    # the modules that import Ray or Spark; and cached functions.
     allowed = tmp_path / "allowed"
-    names = r"\w+\.(dask|pandas|pyarrow|pc)|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
+    names = r"\w+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)"
+    names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
     allowed.write_text(rf"strandline\.({names}|_callers\.(_steps|calls))")
+    # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
+    libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
+    config = tmp_path / "mypy.ini"
+    config.write_text(
+        f"[mypy]\npython_version = 3.10\n[mypy-{libraries.replace(',', '.*,')}.*]\n"
+        "ignore_missing_imports = True\nfollow_imports = skip\nfollow_imports_for_stubs = True\n"
+    )
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy.stubtest", "strandline", "--mypy-config-file", PYPROJECT, "--allowlist", allowed],
+        [sys.executable, "-m", "mypy.stubtest", "strandline", "--mypy-config-file", config, "--allowlist", allowed],
         capture_output=True,
         text=True,
         check=False,

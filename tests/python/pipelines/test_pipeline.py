@@ -232,13 +232,16 @@ def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path:
     assert run(cluster, inputs=inputs) == times[:-1]
 
 
+@pytest.mark.soak
 def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -> None:
     three.create_topic("in", replication_factor=3)
-    times = list(range(0, 100_001, 100))
-    send(three, times)
+    times = list(range(0, 30_000 * soak.TIMES + 1, 100))
+    send(three, times[:-50])
     with pipeline(three, batch_rows=20).start() as live:
         until("it has begun", lambda: live.status().written)
         three.brokers[three.topic("p-state").describe().partitions[0].leader - three.brokers[0].id].kill()
+        # These rows leave work for the time after the kill, however fast the pipeline is.
+        send(three, times[-50:])
         until("it has caught up", lambda: live.status().closed == times[-1])
     assert run(three) == times[:-1]
 

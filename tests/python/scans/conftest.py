@@ -10,8 +10,8 @@ import strandline as sl
 
 @pytest.fixture
 def producer(cluster: sl.Cluster) -> Iterator[sl.Producer]:
-    """A producer that sends each record at once."""
-    with cluster.producer(linger_ms=0) as producer:
+    """A producer for a single test."""
+    with cluster.producer() as producer:
         yield producer
 
 

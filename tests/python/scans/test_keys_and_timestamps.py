@@ -62,7 +62,7 @@ def test_a_float_key_that_came_from_a_null_is_refused(cluster: sl.Cluster, topic
     with cluster.producer() as producer:
         with pytest.raises(ValueError, match=r"astype\(\{'id': 'Int64'\}\)"):
             producer.send_table(topic.name, frame, key="id")
-        with pytest.raises(ValueError, match="no exact text"):
+        with pytest.raises(ValueError, match="no exact text"), pytest.warns(UserWarning, match="floats of integers"):
             producer.send_table(topic.name, frame.dropna(), key="id", key_format="text")
         producer.send_table(topic.name, frame.astype({"id": "Int64"}), key="id", key_format="text")
     assert topic.to_pyarrow()["key"].to_pylist() == [b"7", None]

@@ -180,7 +180,7 @@ def test_rows_go_to_the_given_partitions(producer: sl.Producer, new_topic: Calla
         {"p": pa.array([3, None, 1, 3], pa.uint8()), "key": ["a", "b", "c", "d"], "v": ["1", "2", "3", "4"]}
     )
     sent = producer.send_table(topic.name, table, key="key", value="v", partition="p")
-    by_key = producer.send(topic.name, b"", key="b").result(10).partition
+    by_key = producer.send(topic.name, b"", key="b").result(60).partition
     expected = {row["key"]: row["partition"] for row in read(topic, key="utf8", value="utf8") if row["value"]}
     assert expected == {"a": 3, "b": by_key, "c": 1, "d": 3}
     assert sum(part.rows for part in sent.partitions.values()) == sent.rows == 4

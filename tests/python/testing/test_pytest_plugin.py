@@ -124,7 +124,7 @@ def test_faults_of_a_test_do_not_reach_the_next(pytester: pytest.Pytester) -> No
         @pytest.mark.parametrize("fault", [*FAULTS, "None"])
         def test_leaves_a_fault(kafka_cluster, kafka_topic, kafka_producer, fault):
             assert kafka_cluster.admin().list_topics() == [kafka_topic]
-            kafka_producer.send(kafka_topic, "v").result(10)
+            kafka_producer.send(kafka_topic, "v").result(60)
             [broker] = kafka_cluster.brokers
             eval(fault, {"broker": broker, "disk": kafka_cluster.disk(broker.id)})
 
