@@ -140,7 +140,7 @@ def test_a_killed_process_repeats_only_what_was_not_done(cluster: sl.Cluster, to
             )
         process.kill()
     [member] = cluster.group("killed").describe().members
-    cluster.brokers[0].end_session("killed", member.member_id)
+    cluster.end_session("killed", member.member_id)
     assert sorted(seen, key=str) == sorted(["slow\n", *(f"{n}\n" for n in range(30) if n != 4)], key=str)
     left: list[int] = []
     consumer = cluster.consumer(topic.name, group_id="killed", stop_at_end=True)
