@@ -1,6 +1,7 @@
 """Fixtures for the tests of the package: a cluster, and topics for a single test."""
 
 import asyncio
+import gc
 import itertools
 import shutil
 from collections.abc import Callable, Coroutine, Iterator
@@ -15,6 +16,13 @@ from support.compare import absent
 
 T = TypeVar("T")
 Isolation: TypeAlias = Literal["thread", "process"]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _cheap_collections() -> None:
+    """Hides the objects of all imported libraries from the garbage collector, which many tests call."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
