@@ -90,6 +90,7 @@ def spark(needs: Callable[[str], None]) -> Iterator[Any]:
             yield session
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.peer
 def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> None:
     reader = spark.read.format("strandline").options(bootstrap_servers=cluster.bootstrap_servers, value="json")
@@ -100,6 +101,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
         reader.option("sasl.password", "secret").load(scan.topic)
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.peer
 def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
     topic = cluster.create_topic("engines-stream", partitions=2)

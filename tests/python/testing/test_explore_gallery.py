@@ -78,14 +78,14 @@ def check_cleared(report: Report) -> None:
     assert sum(result.verdict != "not reached" for result in report.results) > len(report.results) / 2, report
 
 
-# With `test_explore.py`, each kind of fault. The long ones depend on timers, which a loaded machine delays.
+# With `test_explore.py`, each kind of fault.
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
-        pytest.param("auto_commit_in_asyncio", "stall", marks=pytest.mark.long),
+        ("auto_commit_in_asyncio", "stall"),
         ("no_idempotence", "lose"),
-        pytest.param("buffered_writes", "kill", marks=pytest.mark.long),
-        pytest.param("check_then_write", "zombie", marks=pytest.mark.long),
+        ("buffered_writes", "kill"),
+        ("check_then_write", "zombie"),
     ],
 )
 def test_a_fault_shows_a_mistake(name: str, kind: str) -> None:

@@ -1,4 +1,7 @@
-"""Programs with their own timers, locks, threads and child processes. All take seconds or depend on timers."""
+"""Programs with their own timers, locks, threads and child processes.
+
+The tests marked `long` wait for timers of several seconds, which are their subject.
+"""
 
 import asyncio
 import fcntl
@@ -21,7 +24,6 @@ import shop
 import strandline as sl
 from strandline.explore import ExplorationError, Run, explore, replay
 
-pytestmark = pytest.mark.long
 OPTIONS = {"seed": shop.three_orders, "outcome": shop.saved, "repeats": 1, "timeout": 60}
 
 
@@ -67,6 +69,7 @@ def has_its_own_interval(run: Run) -> None:
     consumer.close()
 
 
+@pytest.mark.long
 def test_a_stall_lasts_a_whole_interval_of_the_commit_timer() -> None:
     runs = []
 
@@ -164,6 +167,7 @@ def short_job(run: Run, interval: int) -> None:
     consumer.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("interval", "lost"), [(5000, ["order 0"]), (60_000, [])])
 def test_a_stall_outlasts_the_default_timer_of_a_short_job(interval: int, lost: list[str]) -> None:
     report = explore(partial(short_job, interval=interval), schedule=at("stall", "is short"), **OPTIONS)
@@ -203,12 +207,14 @@ def reads_refunds_late(run: Run, pause: float) -> None:
         consumer.close()
 
 
+@pytest.mark.long
 def test_a_late_input_is_awaited() -> None:
     options = {**OPTIONS, "seed": with_refunds, "schedule": "kill-after:OffsetCommit:refunds[0]@1"}
     report = explore(partial(reads_refunds_late, pause=1.5), **options)
     assert (report.results[0].verdict, report.warnings) == ("clean", [])
 
 
+@pytest.mark.long
 def test_a_doubtful_pass_warns(kafka_explore) -> None:
     options = {"seed": with_refunds, "outcome": lambda run: set(shop.saved(run)), "expect": "at_most_once"}
     with pytest.warns(UserWarning, match="may have missed a mistake") as caught:
@@ -227,6 +233,7 @@ def is_slow_at_the_end(run: Run, last: bytes) -> None:
             producer.flush()
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("error:the replay may be incomplete")
 def test_a_replay_waits_for_the_work_after_the_last_commit() -> None:
     with sl.Cluster() as cluster:
@@ -243,6 +250,7 @@ def skips_duplicates(run: Run, has_new_group: bool) -> None:
     consumer.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_new_group", [True, False])
 def test_offsets_that_stay_behind_do_not_make_a_program_stuck(has_new_group: bool) -> None:
     options = {**OPTIONS, "timeout": 4, "schedule": "hold:OffsetCommit:orders[0]@3"}
@@ -272,6 +280,7 @@ def ignores_the_flush(run: Run) -> None:
     consumer.close()
 
 
+@pytest.mark.long
 def test_a_commit_after_a_flush_that_has_timed_out_is_found() -> None:
     report = explore(ignores_the_flush, **{**OPTIONS, "outcome": None, "schedule": "hold:Produce#1"})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
@@ -307,6 +316,7 @@ def hangs_or_loses(run: Run) -> None:
     consumer.close()
 
 
+@pytest.mark.long
 def test_a_loss_does_not_wait_for_a_run_that_is_stuck() -> None:
     # An exploration that waited for this timeout would outlast the timeout of the test.
     report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 3600})
