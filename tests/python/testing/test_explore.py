@@ -67,7 +67,6 @@ def gives_up(run: Run) -> None:
         consumer.commit()
 
 
-@pytest.mark.long
 def test_a_pair_of_faults_finds_what_no_single_one_does() -> None:
     report = explore(gives_up, faults=2, kinds=["hold"], repeats=1, **PATIENT)
     [finding] = report.findings
