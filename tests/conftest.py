@@ -9,30 +9,42 @@ from pathlib import Path
 
 import pytest
 
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or Path(__file__).parents[1] / "target")
+from support import ROOT
 
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
 # The files that take longest, in the order in which they start. One worker runs those in a row, which share brokers.
 FIRST = (
-    ("peers/test_cluster_tools.py", "peers/test_three_brokers.py", "peers/test_drain.py"),
+    ("soak/test_churn.py",),
+    ("peers/cluster/test_cluster_tools.py", "peers/cluster/test_three_brokers.py", "peers/cluster/test_drain.py"),
     (
-        "peers/test_security_matrix.py",
-        "peers/test_secure_kafka.py",
-        "peers/test_delegation_tokens.py",
-        "peers/test_kerberos.py",
+        "peers/security/test_security_matrix.py",
+        "peers/security/test_secure_kafka.py",
+        "peers/security/test_delegation_tokens.py",
+        "peers/security/test_kerberos.py",
     ),
-    ("peers/test_tiered.py", "peers/test_store_faults.py", "peers/test_iceberg_store.py"),
-    ("python/test_process.py",),
-    ("peers/test_java.py",),
-    ("python/test_brokers.py",),
-    ("peers/test_data_dirs.py",),
-    ("peers/test_confluent.py",),
-    ("python/test_docs.py",),
-    ("python/test_demo.py",),
-    ("python/test_crash.py",),
-    ("python/test_notebooks.py",),
+    ("peers/storage/test_tiered.py", "peers/storage/test_store_faults.py", "peers/storage/test_iceberg_store.py"),
+    ("peers/cluster/test_apart.py",),
+    ("soak/test_upgrade.py",),
+    ("peers/cluster/test_chaos.py",),
+    ("peers/clients/test_kafka_streams.py",),
+    ("python/clients/test_process.py",),
+    ("peers/tools/test_java.py",),
+    ("python/cluster/test_brokers.py",),
+    ("peers/storage/test_data_dirs.py",),
+    ("peers/clients/test_confluent.py",),
+    ("python/docs/test_docs.py",),
+    ("python/cli/test_demo.py",),
+    ("python/cluster/test_crash.py",),
+    ("python/docs/test_notebooks.py",),
 )
 RANKS = {f"tests/{file}": rank for rank, files in enumerate(FIRST) for file in files}
+
+
+def pytest_configure() -> None:
+    """Refuse to run if `FIRST` lists a file that was moved, because that file would silently start late."""
+    if missing := [file for file in RANKS if not (ROOT / file).exists()]:
+        raise pytest.UsageError(f"FIRST in tests/conftest.py lists files that do not exist: {', '.join(missing)}")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from .brokers import ROOT
+from . import ROOT
 from .nodes import Place
 
 INSIDE = "STRANDLINE_APART"

@@ -53,9 +53,7 @@ class Broken:
 
     def __init__(self, broker: Broker, error: Exception) -> None:
         # Only the line of the scenario is shown, because the frames of the clients are many.
-        frames = [
-            frame for frame in traceback.extract_tb(error.__traceback__) if "/tests/peers/test_" in frame.filename
-        ]
+        frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "/tests/peers/" in frame.filename]
         where = "".join(traceback.format_list(frames))
         log = f"the end of {broker.log}:\n{tail(broker.log, 10)}"
         self.story = f"against {broker.name}: {type(error).__name__}: {error}\n{where}{log}"
@@ -120,3 +118,11 @@ def present(start: Callable[[], T]) -> T:
     except Missing as missing:
         absent(missing)
         raise
+
+
+def compare(stage: Stage, output: list[Transcript]) -> None:
+    """Fail if the transcripts of the brokers differ. Print the transcript if only one broker runs."""
+    if len(output) == 1:
+        print("\n" + "\n".join(lines(output[0])))
+    elif output[0] != output[1]:
+        pytest.fail(difference(output[0], output[1], *(broker.name for broker in stage.brokers)), pytrace=False)

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from support.brokers import ROOT
+from support import ROOT
 from support.compare import Transcript, side_by_side
 from support.tools import Tools
 from support.topics import create, fill

@@ -2,11 +2,11 @@
 
 import re
 
-from support.compare import Stage, Transcript, side_by_side
+from support.compare import Stage, Transcript, compare, side_by_side
+from support.log_files import dump, files_of
 from support.tools import Tools
 from support.topics import create, fill
-from test_files import compare, dump, files_of
-from test_transactions import transactional, values
+from support.transactions import transactional, values
 
 RECORDS = 600
 

@@ -5,9 +5,9 @@ import re
 from confluent_kafka import Consumer, TopicPartition
 
 from support.compare import Transcript, side_by_side
+from support.groups import shares, until
 from support.tools import Tools
 from support.topics import at, create, fill
-from test_confluent_groups import shares, until
 
 
 def member(bootstrap: str, group: str, **settings: object) -> Consumer:

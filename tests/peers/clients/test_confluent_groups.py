@@ -1,6 +1,5 @@
 """Tests with confluent-kafka's consumer groups: members, commits, descriptions and deletion."""
 
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -8,6 +7,7 @@ from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupTopicPart
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
+from support.groups import shares, until
 from support.tools import Tools
 from support.topics import at, create, fill
 
@@ -23,20 +23,6 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
         "heartbeat.interval.ms": 300,
     }
     return Consumer({**base, **settings})
-
-
-def until(ready: Callable[[], bool], *members: Consumer, seconds: float = 30) -> None:
-    """Poll all members until `ready` returns true, and drop the messages."""
-    deadline = time.monotonic() + seconds
-    while not ready():
-        assert time.monotonic() < deadline, "the group did not settle in time"
-        for consumer in members:
-            consumer.poll(0.05)
-
-
-def shares(*members: Consumer) -> list[int]:
-    """Return the number of partitions of each member."""
-    return [len(consumer.assignment()) for consumer in members]
 
 
 @side_by_side

@@ -10,9 +10,8 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
+from support.tools import Tools, result
 from support.topics import at, create
-from test_java import result
 
 WORDS = ["alpha", "beta", "gamma", "delta"]
 ROUNDS = 3

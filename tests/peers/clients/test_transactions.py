@@ -1,46 +1,19 @@
 """Transactions of other clients, on both brokers: what is committed, what is aborted, and which errors are returned."""
 
 import asyncio
-import time
 from typing import Any
 
 import aiokafka
 import kafka
 from aiokafka import AIOKafkaProducer
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 from kafka import KafkaProducer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
 from support.tools import Tools
 from support.topics import at, create, fill
-
-
-def transactional(bootstrap: str, name: str, **settings: object) -> Producer:
-    """Return a producer that has fenced the earlier ones of its transactional id."""
-    producer = Producer({**at(bootstrap), "transactional.id": name, "linger.ms": 0, **settings})
-    producer.init_transactions(30)
-    return producer
-
-
-def values(bootstrap: str, topic: str, isolation: str, partition: int = 0) -> list[Any]:
-    """Return the values of a partition, up to its end for this isolation level, and the position after them."""
-    settings = {"group.id": "nobody", "auto.offset.reset": "earliest", "enable.partition.eof": True}
-    consumer = Consumer({**at(bootstrap), **settings, "isolation.level": isolation})
-    consumer.assign([TopicPartition(topic, partition, 0)])
-    found: list[Any] = []
-    deadline = time.monotonic() + 20
-    while time.monotonic() < deadline:
-        message = consumer.poll(0.2)
-        if message is None:
-            continue
-        if message.error() is not None:
-            found.append(["end", message.offset()])
-            break
-        value = message.value()
-        found.append([message.offset(), None if value is None else value.decode()])
-    consumer.close()
-    return found
+from support.transactions import transactional, values
 
 
 def both(bootstrap: str, topic: str) -> dict[str, list[Any]]:

@@ -7,8 +7,7 @@ from confluent_kafka import Producer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
-from test_java import result
+from support.tools import Tools, result
 
 TOPIC = "flights"
 

@@ -9,9 +9,8 @@ from confluent_kafka import ShareConsumer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
+from support.tools import Tools, result
 from support.topics import at, create, fill
-from test_java import result
 
 
 def begin(bootstrap: str, tools: Tools, name: str, count: int = 6) -> str:

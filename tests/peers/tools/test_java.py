@@ -8,25 +8,8 @@ from pathlib import Path
 import pytest
 
 from support.compare import Stage, Transcript, side_by_side
-from support.tools import Ran, Tools
+from support.tools import Ran, Tools, result
 from support.topics import create, fill
-
-# The text after these words differs between the brokers. The name of the error, if there is one, is compared.
-WORDS = re.compile(
-    r"(Error while executing (?:topic|client metrics) command|org\.apache\.kafka\.common\.errors\.\w+) ?: .*"
-)
-UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-
-
-def result(ran: Ran) -> tuple[int, list[str]]:
-    """Return the exit code and the output of a tool, without ids, addresses and error messages."""
-    text = UUID.sub("UUID", ran.out + ran.err)
-    text = re.sub(r"TopicId: \S{22}", "TopicId: ID", re.sub(r"127\.0\.0\.1:\d+", "HOST:PORT", text))
-    # Apache Kafka stores this key in the config of the cluster when it formats a data dir.
-    text = re.sub(r"min\.insync\.replicas=1,?", "", text)
-    rows = [" ".join(line.split()) for line in text.splitlines() if line.strip() and not line.startswith("\tat ")]
-    rows = [re.sub(r"^\[20\d\d-[^]]*\] ", "", row) for row in rows]
-    return ran.code, [re.sub(WORDS, r"\1", row) for row in rows]
 
 
 @side_by_side

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from support.brokers import Broker
-from support.compare import Stage, Transcript
+from support.compare import Stage, Transcript, compare
+from support.log_files import TIME, dump, files_of
 from support.topics import at, create
-from test_files import TIME, compare, dump, files_of
 
 Row = tuple[str, str | None, int]
 

@@ -10,33 +10,10 @@ from confluent_kafka.admin import AdminClient
 
 from support import wire
 from support.brokers import Broker, start_strandline
-from support.compare import Stage, Transcript, difference, lines
-from support.tools import Tools
+from support.compare import Stage, Transcript, compare
+from support.log_files import TIME, dump, files_of
 from support.topics import at, create
 from support.wire import ask, batch, record, request
-
-TIME = 1_600_000_000_000
-
-
-def dump(tools: Tools, *files: Path, options: tuple[str, ...] = ()) -> list[str]:
-    """Return the output of the dump tool without paths. It must report no errors."""
-    ran = tools.java("dump-log", "--files", ",".join(map(str, files)), *options).ok()
-    output = ran.out + ran.err
-    wrong = [
-        line for line in output.splitlines() if re.search(r"mismatch|corrupt|invalid|exception|could not", line, re.I)
-    ]
-    wrong = [line for line in wrong if "isvalid: true" not in line]
-    assert not wrong, "\n".join(wrong)
-    folders = {str(file.parent) for file in files}
-    for folder in folders:
-        output = output.replace(folder, "DIR")
-    return output.splitlines()
-
-
-def files_of(broker: Broker, topic: str, *suffixes: str) -> list[Path]:
-    """Return the files of partition 0 of a topic."""
-    found = sorted((broker.data_dir / f"{topic}-0").iterdir())
-    return [path for path in found if path.suffix in suffixes]
 
 
 def send(broker: Broker, topic: str, data: bytes) -> None:
@@ -48,14 +25,6 @@ def send(broker: Broker, topic: str, data: bytes) -> None:
         if output[0][1] != 3:
             break
     assert output[0][1] == 0, output
-
-
-def compare(stage: Stage, output: list[Transcript]) -> None:
-    """Fail if the transcripts of the brokers differ. Print the transcript if only one broker runs."""
-    if len(output) == 1:
-        print("\n" + "\n".join(lines(output[0])))
-    elif output[0] != output[1]:
-        pytest.fail(difference(output[0], output[1], *(broker.name for broker in stage.brokers)), pytrace=False)
 
 
 def test_both_log_tools_print_the_same(stage: Stage) -> None:

@@ -1,0 +1,30 @@
+"""The files of a partition, and what Kafka's dump tool prints for them."""
+
+import re
+from pathlib import Path
+
+from .brokers import Broker
+from .tools import Tools
+
+TIME = 1_600_000_000_000
+
+
+def dump(tools: Tools, *files: Path, options: tuple[str, ...] = ()) -> list[str]:
+    """Return the output of the dump tool without paths. It must report no errors."""
+    ran = tools.java("dump-log", "--files", ",".join(map(str, files)), *options).ok()
+    output = ran.out + ran.err
+    wrong = [
+        line for line in output.splitlines() if re.search(r"mismatch|corrupt|invalid|exception|could not", line, re.I)
+    ]
+    wrong = [line for line in wrong if "isvalid: true" not in line]
+    assert not wrong, "\n".join(wrong)
+    folders = {str(file.parent) for file in files}
+    for folder in folders:
+        output = output.replace(folder, "DIR")
+    return output.splitlines()
+
+
+def files_of(broker: Broker, topic: str, *suffixes: str) -> list[Path]:
+    """Return the files of partition 0 of a topic."""
+    found = sorted((broker.data_dir / f"{topic}-0").iterdir())
+    return [path for path in found if path.suffix in suffixes]
