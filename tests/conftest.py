@@ -1,17 +1,28 @@
-"""Distributes the test files over the workers, and keeps how long each test took.
+"""The rules for peers and skipped tests, the order of the test files, and how long each test took.
+
+A test that starts a peer must have the marker `peer`, so that `make test` needs only Rust and Python. With `CI=true` on
+Linux no test may be skipped, so that a missing peer or a forgotten variable cannot switch a test off unnoticed.
 
 The durations are in `test-durations.tsv` in the target folder, the slowest first.
 """
 
 import os
+import sys
 from collections import defaultdict
+from collections.abc import Generator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from support import ROOT
+from support.brokers import Missing
+from support.peers import NOT_PERMITTED, guard
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
+
+# The scripts of the wheels run these tests, with the wheel for another system.
+collect_ignore = ["wheels"]
 
 # The files that take longest, in the order in which they start. One worker runs those in a row, which share brokers.
 FIRST = (
@@ -45,6 +56,59 @@ def pytest_configure() -> None:
     """Refuse to run if `FIRST` lists a file that was moved, because that file would silently start late."""
     if missing := [file for file in RANKS if not (ROOT / file).exists()]:
         raise pytest.UsageError(f"FIRST in tests/conftest.py lists files that do not exist: {', '.join(missing)}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Let only tests with the marker `peer` start a peer."""
+    with guard(is_peer=item.get_closest_marker("peer") is not None):
+        return (yield)
+
+
+def _skip_if_missing(item: pytest.Item) -> Generator[None, None, None]:
+    try:
+        return (yield)
+    except Missing as missing:
+        if item.get_closest_marker("peer") is None:
+            pytest.fail(f"a test that needs a peer must have the marker `peer`: {missing}", pytrace=False)
+        pytest.skip(str(missing))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+    """Skip a test if the peer of one of its fixtures is not installed."""
+    return (yield from _skip_if_missing(item))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Skip a test if it finds that its peer is not installed."""
+    return (yield from _skip_if_missing(item))
+
+
+def _fail_if_skipped_in_ci(report: Any) -> Any:
+    if (
+        report.skipped
+        and not hasattr(report, "wasxfail")
+        and os.environ.get("CI") == "true"
+        and sys.platform == "linux"
+    ):
+        reason = report.longrepr[2]
+        if NOT_PERMITTED not in reason:
+            report.outcome, report.longrepr = "failed", f"no test may be skipped with CI=true. {reason}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Turn a skipped test into a failure in CI."""
+    return _fail_if_skipped_in_ci((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Turn a skipped file into a failure in CI."""
+    return _fail_if_skipped_in_ci((yield))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,19 +1,17 @@
-"""Fixtures of the side-by-side tests: both brokers and the tools, started once per run.
+"""The peers of these tests and our broker, each started once for each worker.
 
-With `STRANDLINE_PEERS=kafka` (or `=strandline`) the scenarios run against only that broker and print their transcripts
-(with `pytest -s`); use this to write a scenario. If a peer is not installed, its tests are skipped with the reason, or
-fail if `CI=true`.
+A test that uses a fixture in `PEERS` gets the marker `peer`. If a peer is not installed, its tests are skipped with the
+reason, or fail if `CI=true`.
 """
 
 import logging
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from support import ROOT
 from support.brokers import Broker, Missing, start_kafka, start_strandline
-from support.compare import Stage, absent, present
 from support.realm import Realm, start_realm
 from support.seaweed import Seaweed, seaweed
 from support.secure import Keys, SecureBroker, make_keys, start_secure
@@ -25,11 +23,14 @@ for _client in ("kafka", "aiokafka"):
     logging.getLogger(_client).setLevel(logging.CRITICAL)
 
 
-def _chosen() -> str:
-    chosen = os.environ.get("STRANDLINE_PEERS", "both")
-    if chosen not in ("both", "kafka", "strandline"):
-        raise pytest.UsageError(f"STRANDLINE_PEERS is {chosen!r}: it must be both, kafka or strandline")
-    return chosen
+# The fixtures that need Java, kcat, Go, Kerberos or an S3 server.
+PEERS = {"tools", "kafka", "three", "keys", "any_realm", "s3", "franz_go"}
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark a test as `peer` if it uses the fixture of a peer, directly or through other fixtures."""
+    if PEERS.intersection(getattr(item, "fixturenames", ())):
+        item.add_marker(pytest.mark.peer)
 
 
 @pytest.fixture(scope="session")
@@ -47,11 +48,7 @@ def tools(folder: Path) -> Iterator[Tools]:
 
 
 def _serve(start: Callable[[Path], Broker], folder: Path) -> Iterator[Broker]:
-    try:
-        broker = start(folder)
-    except Missing as missing:
-        absent(missing)
-        raise
+    broker = start(folder)
     yield broker
     code = broker.stop()
     # A JVM exits with 143 after SIGTERM.
@@ -67,11 +64,7 @@ def kafka(folder: Path) -> Iterator[Broker]:
 @pytest.fixture(scope="session")
 def three(folder: Path) -> Iterator[KafkaCluster]:
     """A running Apache Kafka cluster of three brokers."""
-    try:
-        cluster = KafkaCluster(folder / "three")
-    except Missing as missing:
-        absent(missing)
-        raise
+    cluster = KafkaCluster(folder / "three")
     yield cluster
     cluster.stop()
 
@@ -93,11 +86,17 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 @pytest.fixture(scope="session")
 def s3(folder: Path) -> Iterator[Seaweed]:
     """A running S3 store with an Iceberg catalog."""
-    try:
-        with seaweed(folder / "seaweed") as server:
-            yield server
-    except Missing as missing:
-        absent(missing)
+    with seaweed(folder / "seaweed") as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def franz_go() -> Path:
+    """The member of a group that is built with franz-go."""
+    program = ROOT / ".peers" / "franz-go"
+    if not program.exists():
+        raise Missing("no franz-go here: `make test-peers` builds it with Go 1.26 or later")
+    return program
 
 
 @pytest.fixture(scope="session")
@@ -121,7 +120,7 @@ def any_realm(folder: Path) -> Iterator[Realm | None]:
 @pytest.fixture(scope="session")
 def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Apache Kafka with TLS and authentication."""
-    broker = present(lambda: start_secure(folder / "secure-kafka", keys, realm=any_realm))
+    broker = start_secure(folder / "secure-kafka", keys, realm=any_realm)
     yield broker
     broker.broker.stop()
 
@@ -129,7 +128,7 @@ def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[
 @pytest.fixture(scope="session")
 def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Our broker with the same configuration."""
-    broker = present(lambda: start_secure(folder / "secure-strandline", keys, is_kafka=False, realm=any_realm))
+    broker = start_secure(folder / "secure-strandline", keys, is_kafka=False, realm=any_realm)
     yield broker
     broker.broker.stop()
 
@@ -137,13 +136,16 @@ def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iter
 @pytest.fixture(scope="session")
 def strandline(folder: Path) -> Iterator[Broker]:
     """A running broker of ours."""
-    if _chosen() == "kafka":
-        pytest.skip("STRANDLINE_PEERS=kafka leaves our broker out")
     yield from _serve(start_strandline, folder / "strandline")
 
 
-@pytest.fixture(scope="session")
-def stage(request: pytest.FixtureRequest, tools: Tools) -> Stage:
-    """The brokers that `STRANDLINE_PEERS` names, by default both."""
-    names = {"both": ("kafka", "strandline")}.get(_chosen(), (_chosen(),))
-    return Stage([request.getfixturevalue(name) for name in names], tools)
+@pytest.fixture
+def broker(request: pytest.FixtureRequest, side: str) -> Broker:
+    """The broker that a scenario runs against: `kafka` or `strandline`."""
+    return request.getfixturevalue(side)  # type: ignore[no-any-return]
+
+
+@pytest.fixture
+def bootstrap(broker: Broker) -> str:
+    """The address of the broker that a scenario runs against."""
+    return broker.bootstrap

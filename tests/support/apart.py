@@ -24,7 +24,9 @@ from pathlib import Path
 import pytest
 
 from . import ROOT
+from .brokers import Missing
 from .nodes import Place
+from .peers import NOT_PERMITTED
 
 INSIDE = "STRANDLINE_APART"
 UNSHARE = ["unshare", "--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--mount-proc"]
@@ -41,7 +43,7 @@ def run(*command: str) -> None:
 
 @functools.cache
 def way_in() -> list[str]:
-    """Return the command that enters such namespaces, or skip the test; as root, fail instead."""
+    """Return the command that enters such namespaces, or raise `Missing`."""
     reasons = [f"there is no {name}" for name in ("ip", "unshare", "nsenter") if shutil.which(name) is None]
     for way in [] if reasons else [UNSHARE, [*UNSHARE, *AS_ROOT]]:
         probe = "ip link add strand type bridge && ip link add v0 type veth peer name v1 && mount -t tmpfs none /run"
@@ -49,14 +51,12 @@ def way_in() -> list[str]:
         if ran.returncode == 0:
             return way
         reasons.append(f"`{' '.join(way)}`: {ran.stderr.strip()}")
-    why = f"no namespaces here (Debian: iproute2, util-linux; root, or user namespaces): {'; '.join(reasons)}"
-    if os.environ.get("CI") == "true" and os.geteuid() == 0:
-        pytest.fail(why, pytrace=False)
-    pytest.skip(why)
+    who = "root cannot" if os.geteuid() == 0 else f"{NOT_PERMITTED} to"
+    raise Missing(f"{who} create namespaces (Debian: iproute2, util-linux): {'; '.join(reasons)}")
 
 
 def apart(test: Callable[..., None]) -> Callable[..., None]:
-    """Run this test in its own namespaces."""
+    """Run this test in its own namespaces, and mark it as `peer`."""
 
     @functools.wraps(test)
     def outside(tmp_path: Path, **others: object) -> None:
@@ -72,6 +72,8 @@ def apart(test: Callable[..., None]) -> Callable[..., None]:
             "-s",
             "-p",
             "no:cacheprovider",
+            # The timeout of the outer test ends this one too.
+            "--timeout=0",
             f"--basetemp={tmp_path / 'in'}",
         ]
         ran = subprocess.run(
@@ -88,7 +90,7 @@ def apart(test: Callable[..., None]) -> Callable[..., None]:
             pytest.skip(skipped[1])
         print(ran.stdout)
 
-    return outside
+    return pytest.mark.peer(outside)
 
 
 class Network:

@@ -66,7 +66,7 @@ SHORT_JVM = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 
 
 class Missing(Exception):
-    """A peer is not installed; the message says how to install it."""
+    """A peer is not installed; the message says how to install it. A test that raises this is skipped."""
 
 
 def java_command(
@@ -80,7 +80,7 @@ def java_command(
     if shutil.which("java") is None:
         raise Missing("no java here: install a JDK of version 17 or later")
     if not (JARS / ".complete").exists():
-        raise Missing("no jars of Apache Kafka here: `make peers` fetches them (it wants Maven)")
+        raise Missing("no jars of Apache Kafka here: `make test-peers` fetches them with Maven")
     # The archive is only used if the class path begins with its jars.
     path = f"{JARS}/*" if extra_path is None else f"{JARS}/*{os.pathsep}{extra_path}"
     archive = [f"-XX:SharedArchiveFile={CLASSES}", "-Xlog:disable"] if CLASSES.exists() else []
@@ -205,7 +205,7 @@ def strandline_binary() -> Path:
     """Return our binary: `$STRANDLINE_BIN`, the newest under `target/`, or the virtual environment's."""
     if named := os.environ.get("STRANDLINE_BIN"):
         if not Path(named).exists():
-            raise Missing(f"STRANDLINE_BIN names {named}, which is not there")
+            raise FileNotFoundError(f"STRANDLINE_BIN names {named}, which is not there")
         return Path(named)
     # `target/doc/strandline` is a folder.
     built = [path for path in TARGET.glob("*/strandline") if path.is_file()]
@@ -214,7 +214,7 @@ def strandline_binary() -> Path:
     for path in found:
         if path.exists():
             return path
-    raise Missing("no strandline here: `cargo build` or `make test` makes one")
+    raise FileNotFoundError("no strandline here: `cargo build` or `make test` makes one")
 
 
 def start_strandline(

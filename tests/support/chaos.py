@@ -22,7 +22,6 @@ from confluent_kafka.admin import AdminClient, NewTopic, TopicMetadata
 import strandline as sl
 
 from .brokers import strandline_binary
-from .compare import present
 from .load import PARTITIONS, PATIENCE, assert_same, read_all
 from .nodes import Kafka, Node, Nodes, Ours
 from .traffic import TOPICS, Traffic
@@ -58,7 +57,7 @@ def rounds(few: int) -> int:
 @contextmanager
 def running(folder: Path, kind: type[Node], settings: dict[str, str] | None = None, **options: Any) -> Iterator[Nodes]:
     """Start brokers with short timeouts, and stop them at the end of the test."""
-    nodes = present(lambda: Nodes(folder, {**SETTINGS, **(settings or {})}, kind=kind, **options))
+    nodes = Nodes(folder, {**SETTINGS, **(settings or {})}, kind=kind, **options)
     try:
         yield nodes
     finally:

@@ -1,62 +1,43 @@
-"""Runs a scenario against both brokers, and compares the transcripts."""
+"""Compares what a scenario finds on a broker with the stored transcript of Apache Kafka.
+
+Each scenario gives two tests. `[strandline]` checks our broker, and needs no Apache Kafka. `[kafka]` checks that the
+stored transcript is still Apache Kafka's. With `STRANDLINE_TRANSCRIPTS=write`, the second test writes the transcript:
+
+    STRANDLINE_TRANSCRIPTS=write .venv/bin/python -m pytest tests/peers/clients/test_wire.py
+
+Our broker never writes a transcript.
+"""
 
 import difflib
+import functools
+import hashlib
+import inspect
 import json
 import os
-import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from .brokers import Broker, Missing, tail
-from .tools import Tools
+from . import ROOT
+from .brokers import tail
 
 # A value that JSON can represent, without times, ids, ports or anything else that changes between runs.
 Transcript = Any
-Scenario = Callable[[str, Tools], Transcript]
-T = TypeVar("T")
+# A function that takes fixtures, as a test does. `bootstrap` and `broker` are those of the broker under test.
+Scenario = Callable[..., Transcript]
+
+TRANSCRIPTS = ROOT / "tests" / "peers" / "transcripts"
+WRITE = "STRANDLINE_TRANSCRIPTS"
+# A list is stored as a digest if it has more items than the first number, and more characters than the second one.
+MOST_ITEMS, MOST_CHARACTERS = 24, 3000
+WIDTH = 100
 
 
-class Stage:
-    """The brokers of the scenarios, and the tools."""
-
-    def __init__(self, brokers: list[Broker], tools: Tools) -> None:
-        self.brokers = brokers
-        self.tools = tools
-
-    def play(self, scenario: Scenario) -> None:
-        """Run a scenario against every broker at the same time, and fail if the transcripts differ."""
-        with ThreadPoolExecutor(len(self.brokers)) as pool:
-            played = list(pool.map(lambda broker: self._transcript(scenario, broker), self.brokers))
-        if broken := [outcome for outcome in played if isinstance(outcome, Broken)]:
-            pytest.fail("\n".join(outcome.story for outcome in broken), pytrace=False)
-        if len(played) == 1:
-            print("\n" + "\n".join(lines(played[0])))
-            return
-        if played[0] != played[1]:
-            pytest.fail(difference(played[0], played[1], *(broker.name for broker in self.brokers)), pytrace=False)
-
-    def _transcript(self, scenario: Scenario, broker: Broker) -> Transcript:
-        try:
-            # Converted to JSON and back, so that tuples become lists, and a key that is not a string fails here.
-            return json.loads(json.dumps(scenario(broker.bootstrap, self.tools), default=_hex))
-        except Missing:
-            raise
-        except Exception as error:
-            return Broken(broker, error)
-
-
-class Broken:
-    """A scenario that ended with an exception."""
-
-    def __init__(self, broker: Broker, error: Exception) -> None:
-        # Only the line of the scenario is shown, because the frames of the clients are many.
-        frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "/tests/peers/" in frame.filename]
-        where = "".join(traceback.format_list(frames))
-        log = f"the end of {broker.log}:\n{tail(broker.log, 10)}"
-        self.story = f"against {broker.name}: {type(error).__name__}: {error}\n{where}{log}"
+def transcript_path(file: Path, scenario: str) -> Path:
+    """Return the path of the stored transcript of a scenario in a test file."""
+    return TRANSCRIPTS / file.stem.removeprefix("test_") / f"{scenario.removeprefix('test_')}.json"
 
 
 def _hex(value: object) -> str:
@@ -65,64 +46,83 @@ def _hex(value: object) -> str:
     raise TypeError(f"a transcript cannot hold {type(value).__name__}")
 
 
-def lines(transcript: Transcript, indent: str = "") -> list[str]:
-    """Return the transcript as lines: short values on one line, long ones on several."""
-    text = json.dumps(transcript, ensure_ascii=False)
-    if len(text) <= 100 or not isinstance(transcript, (list, dict)):
-        return [indent + text]
-    inner, found = indent + "  ", []
-    if isinstance(transcript, list):
-        for value in transcript:
-            found += lines(value, inner)
-        return [indent + "[", *found, indent + "]"]
-    for key, value in transcript.items():
-        first, *rest = lines(value, inner)
-        found += [f"{inner}{json.dumps(key, ensure_ascii=False)}: {first.lstrip()}", *rest]
-    return [indent + "{", *found, indent + "}"]
+def shortened(value: Transcript) -> Transcript:
+    """Return a JSON value in which each very large list is replaced by its length, its ends and its digest."""
+    if isinstance(value, dict):
+        return {key: shortened(item) for key, item in value.items()}
+    if not isinstance(value, list):
+        return value
+    text = json.dumps(value, sort_keys=True)
+    if len(value) <= MOST_ITEMS or len(text) <= MOST_CHARACTERS:
+        return [shortened(item) for item in value]
+    digest = hashlib.sha256(text.encode()).hexdigest()[:32]
+    return {"items": len(value), "first": shortened(value[:2]), "last": shortened(value[-1]), "sha256": digest}
+
+
+def as_text(value: Transcript, indent: str = "") -> str:
+    """Return a value as JSON, with short lists and objects on one line and long ones on several."""
+    text = json.dumps(value, ensure_ascii=False)
+    if len(text) <= WIDTH or not isinstance(value, (list, dict)):
+        return text
+    inner = indent + "  "
+    if isinstance(value, list):
+        rows = [as_text(item, inner) for item in value]
+    else:
+        rows = [f"{json.dumps(key, ensure_ascii=False)}: {as_text(item, inner)}" for key, item in value.items()]
+    return f"{text[0]}\n" + ",\n".join(inner + row for row in rows) + f"\n{indent}{text[-1]}"
 
 
 def difference(left: Transcript, right: Transcript, left_name: str, right_name: str) -> str:
-    """Return the difference of the two transcripts."""
-    diff = difflib.unified_diff(lines(left), lines(right), fromfile=left_name, tofile=right_name, lineterm="", n=4)
-    return "the brokers do not agree:\n" + "\n".join(diff)
+    """Return the difference of two transcripts."""
+    rows = (as_text(transcript).splitlines() for transcript in (left, right))
+    diff = difflib.unified_diff(*rows, fromfile=left_name, tofile=right_name, lineterm="", n=4)
+    return "the transcripts differ:\n" + "\n".join(diff)
 
 
-def side_by_side(scenario: Scenario) -> Callable[[Stage], None]:
-    """Turn a scenario into a test.
+def check(transcript: Transcript, side: str, path: Path, scratch: Path) -> None:
+    """Fail unless a transcript equals the one stored at `path`. Apache Kafka's is stored first if that is requested."""
+    # The conversion turns tuples into lists, and the keys of objects into strings.
+    whole = json.loads(json.dumps(transcript, default=_hex))
+    found = shortened(whole)
+    if side == "kafka" and os.environ.get(WRITE) == "write":
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(as_text(found) + "\n", encoding="utf-8")
+    if not path.exists():
+        pytest.fail(f"{path} is missing: run the test against Apache Kafka with {WRITE}=write", pytrace=False)
+    stored = json.loads(path.read_text(encoding="utf-8"))
+    # In Python `True == 1`, so the texts are compared.
+    if json.dumps(stored, sort_keys=True) != json.dumps(found, sort_keys=True):
+        kept = scratch / "transcript.json"
+        kept.write_text(as_text(whole) + "\n", encoding="utf-8")
+        pytest.fail(f"{difference(stored, found, str(path), side)}\nThe whole transcript is in {kept}", pytrace=False)
 
-    A scenario is a function of a bootstrap address and the tools that returns its transcript.
-    """
 
-    def test(stage: Stage) -> None:
+def _as_tests(scenario: Scenario, *kafka_marks: pytest.MarkDecorator) -> Callable[..., None]:
+    fixtures = list(inspect.signature(scenario).parameters)
+
+    @functools.wraps(scenario)
+    def test(request: pytest.FixtureRequest, side: str, tmp_path: Path, **others: Any) -> None:
         try:
-            stage.play(scenario)
-        except Missing as missing:
-            absent(missing)
+            transcript = scenario(**{name: request.getfixturevalue(name) for name in fixtures})
+        finally:
+            # pytest shows this if the test fails.
+            if "broker" in request.fixturenames:
+                log = request.getfixturevalue("broker").log
+                print(f"the end of {log}:\n{tail(log, 10)}")
+        check(transcript, side, transcript_path(request.path, scenario.__name__), tmp_path)
 
-    test.__name__, test.__qualname__, test.__doc__ = scenario.__name__, scenario.__qualname__, scenario.__doc__
-    test.__module__ = scenario.__module__
-    return test
-
-
-def absent(missing: Missing) -> None:
-    """Skip a test whose peer is not installed; in CI, fail it."""
-    if os.environ.get("CI") == "true":
-        pytest.fail(f"a peer is missing: {missing}", pytrace=False)
-    pytest.skip(str(missing))
-
-
-def present(start: Callable[[], T]) -> T:
-    """Start a peer. If it is not installed, skip or fail the test."""
-    try:
-        return start()
-    except Missing as missing:
-        absent(missing)
-        raise
+    # pytest finds the fixtures of a test in its signature.
+    names = dict.fromkeys(["request", "side", "tmp_path", *fixtures])
+    parameters = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY) for name in names]
+    test.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    return pytest.mark.parametrize("side", [pytest.param("kafka", marks=kafka_marks), "strandline"])(test)
 
 
-def compare(stage: Stage, output: list[Transcript]) -> None:
-    """Fail if the transcripts of the brokers differ. Print the transcript if only one broker runs."""
-    if len(output) == 1:
-        print("\n" + "\n".join(lines(output[0])))
-    elif output[0] != output[1]:
-        pytest.fail(difference(output[0], output[1], *(broker.name for broker in stage.brokers)), pytrace=False)
+def side_by_side(scenario: Scenario) -> Callable[..., None]:
+    """Turn a scenario into a test of our broker and a test of Apache Kafka."""
+    return _as_tests(scenario, pytest.mark.peer)
+
+
+def side_by_side_in_soak(scenario: Scenario) -> Callable[..., None]:
+    """Do the same as `side_by_side`, but leave the test of Apache Kafka to `make soak`, because it takes long."""
+    return _as_tests(scenario, pytest.mark.peer, pytest.mark.long)

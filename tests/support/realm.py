@@ -12,7 +12,7 @@ from pathlib import Path
 from .brokers import Missing, free_port, wait_for_port
 
 NAME = "STRAND.TEST"
-#: Installed by `make kerberos`.
+#: Installed by `make test-peers`.
 INSTALLED = Path(sys.prefix) / ".krb5"
 #: The principals, with the options of `addprinc`.
 PRINCIPALS = {
@@ -24,7 +24,7 @@ PRINCIPALS = {
     "stranger": "",
     "brief": '-maxlife "4 seconds"',
 }
-MISSING = "no krb5kdc here: `make kerberos` installs it (it wants micromamba)"
+MISSING = "no krb5kdc here: `make test-peers` installs it with micromamba"
 
 
 def program(name: str) -> str:

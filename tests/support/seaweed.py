@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .brokers import Missing
 
-#: Installed by `make engines`.
+#: Installed by `make test-peers`.
 WEED = Path(sys.prefix) / ".seaweedfs" / "bin" / "weed"
 #: The ids of the keys that the server accepts. The secret of each is its id twice.
 FIRST_KEY, SECOND_KEY = "test", "next"
@@ -70,7 +70,7 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
     """Run the server with the bucket `bucket`."""
     weed = str(WEED) if WEED.exists() else shutil.which("weed")
     if weed is None:
-        raise Missing("no SeaweedFS here: run make engines, which needs micromamba")
+        raise Missing("no SeaweedFS here: `make test-peers` installs it with micromamba")
     folder.mkdir(parents=True, exist_ok=True)
     master, volume, filer, s3, catalog = free_ports(5)
     command = [weed, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]

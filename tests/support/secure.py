@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +12,7 @@ from .brokers import (
     SETTINGS,
     SHORT_JVM,
     Broker,
+    Missing,
     free_port,
     java_command,
     properties,
@@ -102,6 +104,8 @@ class SecureBroker:
 
 def make_keys(folder: Path) -> Keys:
     """Create the keys of the brokers and of a client, and the truststores of both sides."""
+    if shutil.which("keytool") is None:
+        raise Missing("no keytool here: install a JDK of version 17 or later")
     folder.mkdir(parents=True)
     keys = Keys(folder)
     for name, names in KEYS.items():

@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from .compare import present
 from .copying import Copier, Source
 from .load import PATIENCE, Acknowledged, Load, Reader
 from .nodes import Nodes
@@ -136,7 +135,7 @@ def traffic(
     nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, rate: int = RATE
 ) -> Iterator[Traffic]:
     """Run the traffic for the duration of a block, after it has certainly begun."""
-    going = present(lambda: Traffic(nodes, folder, dice, copies=copies, rate=rate))
+    going = Traffic(nodes, folder, dice, copies=copies, rate=rate)
     try:
         going.until_more(1000)
         going.until(lambda: any(going.java.acknowledged), "Java's producer has begun")

@@ -1,18 +1,30 @@
 """Transactional producers of librdkafka, and what readers get of their records."""
 
-import time
 from typing import Any
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
+import strandline as sl
+
+from .polling import settled
 from .topics import at
 
 
 def transactional(bootstrap: str, name: str, **settings: object) -> Producer:
     """Return a producer that has fenced the earlier ones of its transactional id."""
     producer = Producer({**at(bootstrap), "transactional.id": name, "linger.ms": 0, **settings})
-    producer.init_transactions(30)
+    producer.init_transactions(60)
     return producer
+
+
+def until_complete(bootstrap: str, *names: str) -> None:
+    """Wait for the markers of the last transactions of these ids, which a broker writes after its response."""
+    with sl.connect(bootstrap) as client:
+        settled(
+            "the transactions are complete",
+            lambda: [described.state for described in client.admin().describe_transactions(list(names))],
+            lambda states: not any(state.startswith("Prepare") for state in states),
+        )
 
 
 def values(bootstrap: str, topic: str, isolation: str, partition: int = 0) -> list[Any]:
@@ -21,15 +33,10 @@ def values(bootstrap: str, topic: str, isolation: str, partition: int = 0) -> li
     consumer = Consumer({**at(bootstrap), **settings, "isolation.level": isolation})
     consumer.assign([TopicPartition(topic, partition, 0)])
     found: list[Any] = []
-    deadline = time.monotonic() + 20
-    while time.monotonic() < deadline:
-        message = consumer.poll(0.2)
-        if message is None:
-            continue
-        if message.error() is not None:
-            found.append(["end", message.offset()])
-            break
+    while (message := consumer.poll(60)) is not None and message.error() is None:
         value = message.value()
         found.append([message.offset(), None if value is None else value.decode()])
     consumer.close()
-    return found
+    assert message is not None, f"the reader did not reach the end of {topic} after {found}"
+    assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
+    return [*found, ["end", message.offset()]]

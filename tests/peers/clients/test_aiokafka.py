@@ -9,7 +9,6 @@ from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import KafkaError
 
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import create, fill
 
 
@@ -27,7 +26,7 @@ async def outcome(call: Coroutine[Any, Any, Any]) -> Any:
 
 
 @side_by_side
-def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript:
+def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         found = {}
         for codec in (None, "gzip", "snappy", "lz4", "zstd"):
@@ -51,7 +50,7 @@ def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript
 
 
 @side_by_side
-def test_a_group_joins_commits_and_leaves(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_group_joins_commits_and_leaves(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         topic = create(bootstrap, "ai-group", 4)
         fill(bootstrap, topic, 10)
@@ -95,7 +94,7 @@ def test_a_group_joins_commits_and_leaves(bootstrap: str, _tools: Tools) -> Tran
 
 
 @side_by_side
-def test_offsets_times_and_seeks(bootstrap: str, _tools: Tools) -> Transcript:
+def test_offsets_times_and_seeks(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         topic = create(bootstrap, "ai-times", 1)
         fill(bootstrap, topic, 20)
@@ -119,7 +118,7 @@ def test_offsets_times_and_seeks(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_the_admin_client(bootstrap: str, _tools: Tools) -> Transcript:
+def test_the_admin_client(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         admin = AIOKafkaAdminClient(bootstrap_servers=bootstrap)
         await admin.start()

@@ -9,7 +9,6 @@ import uvloop
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 
 
 def run(scenario: Callable[[str], Coroutine[Any, Any, Transcript]]) -> Transcript:
@@ -26,7 +25,7 @@ async def outcome(call: Awaitable[Any]) -> Any:
 
 
 @side_by_side
-def test_concurrent_sends_keep_their_order(bootstrap: str, _tools: Tools) -> Transcript:
+def test_concurrent_sends_keep_their_order(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         found = {}
         async with sl.connect(bootstrap) as client, client.async_admin() as admin:
@@ -48,7 +47,7 @@ def test_concurrent_sends_keep_their_order(bootstrap: str, _tools: Tools) -> Tra
 
 
 @side_by_side
-def test_a_missing_topic_is_created_by_the_first_sends(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_missing_topic_is_created_by_the_first_sends(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         async with sl.connect(bootstrap) as client, client.async_producer() as producer:
             sent = [producer.send(f"async-new-{loop}", str(n)) for n in range(100)]
@@ -61,7 +60,7 @@ def test_a_missing_topic_is_created_by_the_first_sends(bootstrap: str, _tools: T
 
 
 @side_by_side
-def test_a_group_shares_commits_and_leaves(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_group_shares_commits_and_leaves(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         topic, group, events = f"async-group-{loop}", f"async-group-{loop}", []
         async with sl.connect(bootstrap) as client, client.async_admin() as admin:
@@ -101,7 +100,7 @@ def test_a_group_shares_commits_and_leaves(bootstrap: str, _tools: Tools) -> Tra
 
 
 @side_by_side
-def test_a_cancelled_wait_loses_nothing(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_cancelled_wait_loses_nothing(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         topic = f"async-cancelled-{loop}"
         seen: list[int] = []
@@ -135,7 +134,7 @@ def test_a_cancelled_wait_loses_nothing(bootstrap: str, _tools: Tools) -> Transc
 
 
 @side_by_side
-def test_errors_have_the_same_names(bootstrap: str, _tools: Tools) -> Transcript:
+def test_errors_have_the_same_names(bootstrap: str) -> Transcript:
     async def play(loop: str) -> Transcript:
         topic = f"async-errors-{loop}"
         async with sl.connect(bootstrap) as client, client.async_admin() as admin:

@@ -12,7 +12,6 @@ from confluent_kafka import (
 )
 
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import at, create, fill
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -54,7 +53,7 @@ def failure(error: KafkaException) -> list[object]:
 
 
 @side_by_side
-def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript:
+def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     found = {}
     for codec in CODECS:
         for idempotent in (False, True):
@@ -89,7 +88,7 @@ def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript
 
 
 @side_by_side
-def test_a_topic_with_its_own_compression_type(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_topic_with_its_own_compression_type(bootstrap: str) -> Transcript:
     found = {}
     for codec in ("uncompressed", "gzip", "snappy", "lz4", "zstd"):
         topic = create(bootstrap, f"cf-own-{codec}", compression_type=codec)
@@ -103,7 +102,7 @@ def test_a_topic_with_its_own_compression_type(bootstrap: str, _tools: Tools) ->
 
 
 @side_by_side
-def test_keys_values_and_headers_of_every_kind(bootstrap: str, _tools: Tools) -> Transcript:
+def test_keys_values_and_headers_of_every_kind(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-kinds")
     producer = Producer(at(bootstrap))
     producer.produce(topic)
@@ -117,7 +116,7 @@ def test_keys_values_and_headers_of_every_kind(bootstrap: str, _tools: Tools) ->
 
 
 @side_by_side
-def test_timestamps_of_both_types(bootstrap: str, _tools: Tools) -> Transcript:
+def test_timestamps_of_both_types(bootstrap: str) -> Transcript:
     found = {}
     for kind in ("CreateTime", "LogAppendTime"):
         topic = create(bootstrap, f"cf-{kind}", message_timestamp_type=kind)
@@ -131,7 +130,7 @@ def test_timestamps_of_both_types(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_offsets_for_times_and_watermarks(bootstrap: str, _tools: Tools) -> Transcript:
+def test_offsets_for_times_and_watermarks(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-times", 2)
     fill(bootstrap, topic, 100)
     consumer = Consumer({**at(bootstrap), "group.id": "nobody"})
@@ -148,7 +147,7 @@ def test_offsets_for_times_and_watermarks(bootstrap: str, _tools: Tools) -> Tran
 
 
 @side_by_side
-def test_metadata_answers(bootstrap: str, _tools: Tools) -> Transcript:
+def test_metadata_answers(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-metadata", 3)
     producer = Producer({**at(bootstrap), "allow.auto.create.topics": False})
     metadata = producer.list_topics(timeout=10)
@@ -165,7 +164,7 @@ def test_metadata_answers(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_producing_to_a_missing_topic_creates_it(bootstrap: str, _tools: Tools) -> Transcript:
+def test_producing_to_a_missing_topic_creates_it(bootstrap: str) -> Transcript:
     delivered: list[object] = []
     producer = Producer(at(bootstrap))
     producer.produce(
@@ -177,7 +176,7 @@ def test_producing_to_a_missing_topic_creates_it(bootstrap: str, _tools: Tools) 
 
 
 @side_by_side
-def test_records_that_are_refused(bootstrap: str, _tools: Tools) -> Transcript:
+def test_records_that_are_refused(bootstrap: str) -> Transcript:
     delivered: dict[str, object] = {}
 
     def produce(name: str, topic: str, settings: dict[str, object] | None = None, **record: object) -> None:
@@ -212,7 +211,7 @@ def test_records_that_are_refused(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_a_consumer_starts_at_the_given_position(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_consumer_starts_at_the_given_position(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-start")
     fill(bootstrap, topic, 20)
     found: dict[str, object] = {}
@@ -234,7 +233,7 @@ def test_a_consumer_starts_at_the_given_position(bootstrap: str, _tools: Tools) 
 
 
 @side_by_side
-def test_small_fetches_return_all_records(bootstrap: str, _tools: Tools) -> Transcript:
+def test_small_fetches_return_all_records(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-fetch", segment_bytes="1048576")
     producer = Producer({**at(bootstrap), "batch.size": 4000, "linger.ms": 1})
     for n in range(3000):

@@ -16,7 +16,6 @@ from confluent_kafka.admin import (
 )
 
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import at, create, fill
 
 
@@ -50,7 +49,7 @@ def settled(ask: Callable[[], dict[str, Any]], is_so: Callable[[dict[str, Any]],
 
 
 @side_by_side
-def test_topics_are_created_described_grown_and_deleted(bootstrap: str, _tools: Tools) -> Transcript:
+def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
 
     def listed() -> dict[str, Any]:
@@ -78,7 +77,7 @@ def test_topics_are_created_described_grown_and_deleted(bootstrap: str, _tools: 
 
 
 @side_by_side
-def test_invalid_topics_are_refused(bootstrap: str, _tools: Tools) -> Transcript:
+def test_invalid_topics_are_refused(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
 
     def make(name: str, *args: object, **kwargs: object) -> object:
@@ -133,7 +132,7 @@ KEYS = (
 
 
 @side_by_side
-def test_configs_of_a_topic_are_described_and_changed(bootstrap: str, _tools: Tools) -> Transcript:
+def test_configs_of_a_topic_are_described_and_changed(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-configs", retention_ms="86400000", cleanup_policy="delete")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
@@ -169,7 +168,7 @@ def test_configs_of_a_topic_are_described_and_changed(bootstrap: str, _tools: To
 
 
 @side_by_side
-def test_configs_of_the_broker_are_described(bootstrap: str, _tools: Tools) -> Transcript:
+def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     node = str(next(iter(admin.list_topics(timeout=10).brokers)))
     entries = described(admin, ConfigResource(ConfigResource.Type.BROKER, node))
@@ -217,7 +216,7 @@ THROTTLED_REPLICAS = (
 
 
 @side_by_side
-def test_throttled_replicas_are_pairs_or_all(bootstrap: str, _tools: Tools) -> Transcript:
+def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-throttled")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
@@ -250,7 +249,7 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str, _tools: Tools) -> T
 
 
 @side_by_side
-def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: str, _tools: Tools) -> Transcript:
+def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     node = str(next(iter(admin.list_topics(timeout=10).brokers)))
     resource = ConfigResource(ConfigResource.Type.BROKER, node)
@@ -280,7 +279,7 @@ def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: st
 
 
 @side_by_side
-def test_offsets_are_listed_and_records_deleted(bootstrap: str, _tools: Tools) -> Transcript:
+def test_offsets_are_listed_and_records_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-records", 2)
     fill(bootstrap, topic, 50)
@@ -315,7 +314,7 @@ def test_offsets_are_listed_and_records_deleted(bootstrap: str, _tools: Tools) -
 
 
 @side_by_side
-def test_topics_and_cluster_are_described(bootstrap: str, _tools: Tools) -> Transcript:
+def test_topics_and_cluster_are_described(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     create(bootstrap, "ca-described", 2)
     found: dict[str, object] = {}

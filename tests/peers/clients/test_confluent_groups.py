@@ -8,7 +8,6 @@ from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
 from support.groups import shares, until
-from support.tools import Tools
 from support.topics import at, create, fill
 
 
@@ -26,7 +25,7 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
 
 
 @side_by_side
-def test_three_consumers_join_and_leave(bootstrap: str, _tools: Tools) -> Transcript:
+def test_three_consumers_join_and_leave(bootstrap: str) -> Transcript:
     found: dict[str, object] = {}
     for strategy in ("range", "roundrobin", "cooperative-sticky"):
         topic = create(bootstrap, f"cg-{strategy}", 6)
@@ -53,7 +52,7 @@ def test_three_consumers_join_and_leave(bootstrap: str, _tools: Tools) -> Transc
 
 
 @side_by_side
-def test_committed_offsets_are_stored(bootstrap: str, _tools: Tools) -> Transcript:
+def test_committed_offsets_are_stored(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cg-commit", 2)
     fill(bootstrap, topic, 10)
     found: dict[str, object] = {}
@@ -87,7 +86,7 @@ def test_committed_offsets_are_stored(bootstrap: str, _tools: Tools) -> Transcri
 
 
 @side_by_side
-def test_a_static_member_gets_its_partitions_back(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_static_member_gets_its_partitions_back(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cg-static", 4)
     settings = {"partition.assignment.strategy": "range"}
     one = member(bootstrap, "cg-static", **settings, **{"group.instance.id": "one"})
@@ -110,7 +109,7 @@ def test_a_static_member_gets_its_partitions_back(bootstrap: str, _tools: Tools)
 
 
 @side_by_side
-def test_a_subscription_by_pattern_finds_new_topics(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_subscription_by_pattern_finds_new_topics(bootstrap: str) -> Transcript:
     create(bootstrap, "cgp-one", 1)
     consumer = member(bootstrap, "cg-pattern", **{"topic.metadata.refresh.interval.ms": 500})
     consumer.subscribe(["^cgp-.*"])
@@ -131,7 +130,7 @@ def result(call: Callable[[], Any]) -> Any:
 
 
 @side_by_side
-def test_groups_are_listed_described_and_deleted(bootstrap: str, _tools: Tools) -> Transcript:
+def test_groups_are_listed_described_and_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "cg-admin", 2)
     fill(bootstrap, topic, 10)

@@ -23,7 +23,7 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
 
 
 @side_by_side
-def test_three_consumers_share_a_topic(bootstrap: str, _tools: Tools) -> Transcript:
+def test_three_consumers_share_a_topic(bootstrap: str) -> Transcript:
     found: dict[str, object] = {}
     for assignor in ("uniform", "range"):
         topic = create(bootstrap, f"new-{assignor}", 6)
@@ -44,7 +44,7 @@ def test_three_consumers_share_a_topic(bootstrap: str, _tools: Tools) -> Transcr
 
 
 @side_by_side
-def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str, _tools: Tools) -> Transcript:
+def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "new-commit", 1)
     fill(bootstrap, topic, 10)
     first = member(bootstrap, "new-commit")
@@ -67,7 +67,7 @@ def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str, _tool
 
 
 @side_by_side
-def test_members_change_their_protocol_one_by_one(bootstrap: str, _tools: Tools) -> Transcript:
+def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "new-change", 6)
     read: set[tuple[int, int]] = set()
 

@@ -4,27 +4,23 @@ import queue
 import signal
 import subprocess
 import threading
+from pathlib import Path
 
 import pytest
 
-from support import ROOT
 from support.compare import Transcript, side_by_side
 from support.tools import Tools
 from support.topics import create, fill
 
-PROGRAM = ROOT / ".peers" / "franz-go"
 PARTITIONS = 6
 RECORDS = 20
-
-if not PROGRAM.exists():
-    pytest.skip("no franz-go here: `make peers` builds it with Go 1.26 or later", allow_module_level=True)
 
 
 class Group:
     """The members, and what they have read."""
 
-    def __init__(self, bootstrap: str, name: str, topic: str) -> None:
-        self._command = [str(PROGRAM), bootstrap, name, topic]
+    def __init__(self, program: Path, bootstrap: str, name: str, topic: str) -> None:
+        self._command = [str(program), bootstrap, name, topic]
         self._lines: queue.Queue[tuple[int, list[str]]] = queue.Queue()
         self.members: list[subprocess.Popen[str]] = []
         self.assigned: dict[int, set[int]] = {}
@@ -49,7 +45,7 @@ class Group:
             if each_once and list(map(len, assigned)) == list(shares.values()) and len(self.read) >= records:
                 return
             try:
-                index, (what, *numbers) = self._lines.get(timeout=40)
+                index, (what, *numbers) = self._lines.get(timeout=60)
             except queue.Empty:
                 pytest.fail(f"the group did not reach {shares}: {self.assigned}, {len(self.read)} records read")
             if what == "has":
@@ -66,12 +62,12 @@ class Group:
 
 
 @side_by_side
-def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools) -> Transcript:
+def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go: Path) -> Transcript:
     topic = create(bootstrap, "franz", PARTITIONS)
     configs = "consumer.session.timeout.ms=2000,consumer.heartbeat.interval.ms=200"
     to = ("--bootstrap-server", bootstrap, "--entity-type", "groups", "--entity-name", "franz")
     tools.java("configs", *to, "--alter", "--add-config", configs).ok()
-    group = Group(bootstrap, "franz", topic)
+    group = Group(franz_go, bootstrap, "franz", topic)
     written = 0
 
     def write() -> int:

@@ -10,7 +10,6 @@ from kafka.admin import NewTopic
 from kafka.errors import KafkaError
 
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import create, fill
 
 
@@ -40,7 +39,7 @@ def settle(consumers: list[KafkaConsumer], shares: list[int], seconds: float = 6
 
 
 @side_by_side
-def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript:
+def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     found = {}
     for codec in (None, "gzip", "snappy", "lz4", "zstd"):
         for idempotent in (False, True):
@@ -65,7 +64,7 @@ def test_every_codec_there_and_back(bootstrap: str, _tools: Tools) -> Transcript
 
 
 @side_by_side
-def test_offsets_and_times(bootstrap: str, _tools: Tools) -> Transcript:
+def test_offsets_and_times(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "kp-times", 2)
     fill(bootstrap, topic, 20)
     consumer = KafkaConsumer(bootstrap_servers=bootstrap)
@@ -87,7 +86,7 @@ def test_offsets_and_times(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_a_group_of_three(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_group_of_three(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "kp-group", 6)
     fill(bootstrap, topic, 10)
 
@@ -123,7 +122,7 @@ def test_a_group_of_three(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_the_admin_client(bootstrap: str, _tools: Tools) -> Transcript:
+def test_the_admin_client(bootstrap: str) -> Transcript:
     admin = KafkaAdminClient(bootstrap_servers=bootstrap)
     consumer = KafkaConsumer(bootstrap_servers=bootstrap, group_id="kp-admin", enable_auto_commit=False)
     found: dict[str, object] = {
@@ -145,7 +144,7 @@ def test_the_admin_client(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_records_that_are_refused(bootstrap: str, _tools: Tools) -> Transcript:
+def test_records_that_are_refused(bootstrap: str) -> Transcript:
     small = create(bootstrap, "kp-small", max_message_bytes="1000")
     compacted = create(bootstrap, "kp-compacted", cleanup_policy="compact")
 

@@ -108,7 +108,7 @@ def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str, tools: To
 
 
 @side_by_side
-def test_our_queue(bootstrap: str, _tools: Tools) -> Transcript:
+def test_our_queue(bootstrap: str) -> Transcript:
     tries: Counter[bytes | None] = Counter()
 
     def handle(job: sl.Job) -> None:

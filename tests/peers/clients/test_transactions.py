@@ -11,7 +11,6 @@ from kafka import KafkaProducer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import at, create, fill
 from support.transactions import transactional, values
 
@@ -22,7 +21,7 @@ def both(bootstrap: str, topic: str) -> dict[str, list[Any]]:
 
 
 @side_by_side
-def test_librdkafka_commits_and_aborts(bootstrap: str, _tools: Tools) -> Transcript:
+def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "txn-rd", 2)
     producer = transactional(bootstrap, "txn-rd")
     found: dict[str, Any] = {}
@@ -54,7 +53,7 @@ def test_librdkafka_commits_and_aborts(bootstrap: str, _tools: Tools) -> Transcr
 
 
 @side_by_side
-def test_offsets_are_committed_with_the_records(bootstrap: str, _tools: Tools) -> Transcript:
+def test_offsets_are_committed_with_the_records(bootstrap: str) -> Transcript:
     source, target = create(bootstrap, "txn-in"), create(bootstrap, "txn-out")
     fill(bootstrap, source, 20)
     settings = {"group.id": "txn-copy", "auto.offset.reset": "earliest", "enable.auto.commit": False}
@@ -84,7 +83,7 @@ def test_offsets_are_committed_with_the_records(bootstrap: str, _tools: Tools) -
 
 
 @side_by_side
-def test_aiokafka_and_kafka_python(bootstrap: str, _tools: Tools) -> Transcript:
+def test_aiokafka_and_kafka_python(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "txn-py")
 
     async def play() -> None:
@@ -119,7 +118,7 @@ def test_aiokafka_and_kafka_python(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_our_own_producer(bootstrap: str, _tools: Tools) -> Transcript:
+def test_our_own_producer(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "txn-own", 1)
     client = sl.connect(bootstrap)
     found: dict[str, Any] = {}

@@ -4,7 +4,6 @@ import time
 
 from support import wire
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import create, fill, wake_groups
 from support.wire import Connection, Reader, array, ask, batch, i8, i16, i32, i64, record, request, string
 
@@ -23,7 +22,7 @@ def api_versions(version: int) -> bytes:
 
 
 @side_by_side
-def test_api_versions_of_every_version(bootstrap: str, _tools: Tools) -> Transcript:
+def test_api_versions_of_every_version(bootstrap: str) -> Transcript:
     found = {}
     for version in range(5):
         reply = ask(bootstrap, api_versions(version))
@@ -49,7 +48,7 @@ def test_api_versions_of_every_version(bootstrap: str, _tools: Tools) -> Transcr
 
 
 @side_by_side
-def test_api_versions_of_an_unknown_version(bootstrap: str, _tools: Tools) -> Transcript:
+def test_api_versions_of_an_unknown_version(bootstrap: str) -> Transcript:
     reply = ask(bootstrap, request(wire.API_VERSIONS, 99, b"whatever", flexible=True))
     assert isinstance(reply, bytes), reply
     reader = Reader(reply)
@@ -59,13 +58,13 @@ def test_api_versions_of_an_unknown_version(bootstrap: str, _tools: Tools) -> Tr
 
 
 @side_by_side
-def test_api_versions_refuses_an_invalid_software_name(bootstrap: str, _tools: Tools) -> Transcript:
+def test_api_versions_refuses_an_invalid_software_name(bootstrap: str) -> Transcript:
     body = wire.compact("-?-") + wire.compact("1.0") + b"\0"
     return answered(ask(bootstrap, request(wire.API_VERSIONS, 3, body, flexible=True)), "i16")
 
 
 @side_by_side
-def test_unsupported_api_keys_and_versions(bootstrap: str, _tools: Tools) -> Transcript:
+def test_unsupported_api_keys_and_versions(bootstrap: str) -> Transcript:
     return {
         "unknown key": ask(bootstrap, request(999, 0)),
         "negative key": ask(bootstrap, request(-1, 0)),
@@ -79,7 +78,7 @@ def test_unsupported_api_keys_and_versions(bootstrap: str, _tools: Tools) -> Tra
 
 
 @side_by_side
-def test_produce_in_versions_0_to_2(bootstrap: str, _tools: Tools) -> Transcript:
+def test_produce_in_versions_0_to_2(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-old")
     found = {}
     for version in (0, 1, 2):
@@ -90,7 +89,7 @@ def test_produce_in_versions_0_to_2(bootstrap: str, _tools: Tools) -> Transcript
 
 
 @side_by_side
-def test_invalid_frames(bootstrap: str, _tools: Tools) -> Transcript:
+def test_invalid_frames(bootstrap: str) -> Transcript:
     def raw(data: bytes, *, end: bool = False) -> object:
         with Connection(bootstrap) as connection:
             connection.write(data)
@@ -112,7 +111,7 @@ def test_invalid_frames(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_bodies_that_do_not_parse(bootstrap: str, _tools: Tools) -> Transcript:
+def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
     bad = i16(3) + b"a\xff\xfe"
     cut = i16(5) + b"\xf0\x9f\x8c\xc3z"  # the beginnings of two characters
     wake_groups(bootstrap)
@@ -154,7 +153,7 @@ def test_bodies_that_do_not_parse(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_batches_that_are_damaged(bootstrap: str, _tools: Tools) -> Transcript:
+def test_batches_that_are_damaged(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-batch")
     one = [record(0, b"k", b"v")]
     two = [record(0, b"k", b"v"), record(1, b"k", b"w")]
@@ -202,7 +201,7 @@ def test_batches_that_are_damaged(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_produce_to_missing_topics_and_partitions(bootstrap: str, _tools: Tools) -> Transcript:
+def test_produce_to_missing_topics_and_partitions(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-where", 2)
     wake_groups(bootstrap)
     good = batch([record(0, b"k", b"v")])
@@ -225,7 +224,7 @@ def test_produce_to_missing_topics_and_partitions(bootstrap: str, _tools: Tools)
 
 
 @side_by_side
-def test_sequences_of_an_idempotent_producer(bootstrap: str, _tools: Tools) -> Transcript:
+def test_sequences_of_an_idempotent_producer(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-sequence")
     error = -1
     while error in (-1, 14):  # COORDINATOR_LOAD_IN_PROGRESS: the first block of ids is on its way
@@ -257,7 +256,7 @@ def test_sequences_of_an_idempotent_producer(bootstrap: str, _tools: Tools) -> T
 
 
 @side_by_side
-def test_pipelined_requests_are_answered_in_their_order(bootstrap: str, _tools: Tools) -> Transcript:
+def test_pipelined_requests_are_answered_in_their_order(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-pipeline")
     wait = i32(-1) + i32(400) + i32(1) + i32(1 << 20) + i8(0)
     fetch = wait + array([string(topic) + array([i32(0) + i64(0) + i32(1 << 20)])])
@@ -271,7 +270,7 @@ def test_pipelined_requests_are_answered_in_their_order(bootstrap: str, _tools: 
 
 
 @side_by_side
-def test_produce_without_acks_is_not_answered(bootstrap: str, _tools: Tools) -> Transcript:
+def test_produce_without_acks_is_not_answered(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-silent")
     good, bad = batch([record(0, None, b"v")]), batch([record(0, None, b"v")], crc=1)
     after = request(wire.API_VERSIONS, 0, correlation=9)
@@ -287,7 +286,7 @@ def test_produce_without_acks_is_not_answered(bootstrap: str, _tools: Tools) -> 
 
 
 @side_by_side
-def test_fetch_at_its_edges(bootstrap: str, _tools: Tools) -> Transcript:
+def test_fetch_at_its_edges(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-fetch")
     fill(bootstrap, topic, 10)
 
@@ -344,7 +343,7 @@ def test_fetch_at_its_edges(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_list_offsets_at_its_edges(bootstrap: str, _tools: Tools) -> Transcript:
+def test_list_offsets_at_its_edges(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-offsets")
     fill(bootstrap, topic, 10)
 
@@ -377,7 +376,7 @@ def test_list_offsets_at_its_edges(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_create_topics_with_invalid_arguments(bootstrap: str, _tools: Tools) -> Transcript:
+def test_create_topics_with_invalid_arguments(bootstrap: str) -> Transcript:
     wake_groups(bootstrap)
 
     def make(

@@ -1,7 +1,6 @@
 """Kafka's own tools with clusters of three brokers: the output must be the same for ours and for Apache Kafka's."""
 
 import json
-import os
 import re
 import subprocess
 import sys
@@ -14,14 +13,10 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
-from support.compare import Transcript, difference, lines
+from support.compare import Transcript, side_by_side_in_soak
 from support.three_ours import NAMES, Kafka, Ours, Three, named
 from support.tools import Tools
 from support.topics import at, fill
-
-pytestmark = pytest.mark.long
-
-Scenario = Callable[["Stand"], Transcript]
 
 
 @pytest.fixture(scope="module")
@@ -132,71 +127,54 @@ class Stand:
 
 
 @pytest.fixture
-def play(request: pytest.FixtureRequest, tools: Tools) -> Callable[[Scenario], None]:
-    """Run a scenario against both clusters, and fail if the transcripts differ. `STRANDLINE_PEERS` can select one."""
-    chosen = os.environ.get("STRANDLINE_PEERS", "both")
-    clusters: list[Three] = []
-    if chosen != "strandline":
-        clusters.append(Kafka(request.getfixturevalue("three")))
-    if chosen != "kafka":
-        clusters.append(request.getfixturevalue("ours"))
-
-    def play(scenario: Scenario) -> None:
-        played = [json.loads(json.dumps(scenario(Stand(cluster, tools)))) for cluster in clusters]
-        if len(played) == 1:
-            print("\n" + "\n".join(lines(played[0])))
-        elif played[0] != played[1]:
-            pytest.fail(difference(*played, "Apache Kafka", "strandline"), pytrace=False)
-
-    return play
+def stand(request: pytest.FixtureRequest, side: str, tools: Tools) -> Stand:
+    """The cluster that a scenario runs against."""
+    three = Kafka(request.getfixturevalue("three")) if side == "kafka" else request.getfixturevalue("ours")
+    return Stand(three, tools)
 
 
-def test_topics_are_described_moved_and_led_while_a_broker_is_away(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        stand.create("away", "abc", "bca")
-        stand.create("away-alone", "b")
-        stand.create("eligible", "ab", "ba")
-        stand.create("eligible-alone", "b")
-        stand.create("stuck", "ac")
-        stand.create("led", "ba")
-        least = ("--entity-type", "topics", "--add-config", "min.insync.replicas=2", "--entity-name")
-        preferred = ("--election-type", "preferred", "--topic", "led", "--partition", "0")
-        found = {
-            "configs": [stand.run("configs", "--alter", *least, topic) for topic in ("away", "eligible")],
-            "before": stand.topics("--describe", "--topic", "away"),
-            "election that is not needed": stand.run("leader-election", *preferred),
-        }
-        stand.stop(1)
-        stand.until(lambda: not any("b" in part.isr for topic in ("away", "eligible") for part in stand.parts(topic)))
-        stand.until(lambda: all(part.leader == "a" for part in stand.parts("led")))
-        found["election of the one that is away"] = stand.run("leader-election", *preferred)
-        for option in ("under-replicated", "at-min-isr", "under-min-isr", "unavailable"):
-            found[option] = stand.topics("--describe", "--topic", "away", f"--{option}-partitions")
-        found["alone"] = stand.topics("--describe", "--topic", "away-alone", "--unavailable-partitions")
-        # A replica that leaves below min.insync.replicas stays eligible.
-        found["eligible"] = [stand.rows("eligible"), stand.rows("eligible-alone")]
-        found["stuck"] = stuck(stand)
-        stand.start(1)
-        stand.until(lambda: all(len(part.isr) == len(part.replicas) for part in stand.parts("away", "eligible", "led")))
-        stand.until(lambda: {part.leader for part in stand.parts("eligible-alone")} == {"b"})
-        found["after"] = [sorted(re.findall(r"Isr: (\S*)", row)[0].split(",")) for row in stand.rows("away")]
-        found["election"] = stand.run("leader-election", *preferred)
-        stand.until(lambda: {part.leader for part in stand.parts("led")} == {"b"})
-        found["led"] = [re.findall(r"Leader: \S+", row) for row in stand.rows("led")]
-        found["back"] = [
-            re.findall(r"Elr: .*", row) for topic in ("eligible", "eligible-alone") for row in stand.rows(topic)
-        ]
-        # This config is the same for all brokers: it can be neither removed nor set for a single broker.
-        one = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[0]))
-        alter = ("configs", "--alter", *one, "--add-config", "min.insync.replicas=2")
-        found["one broker"] = [line for line in stand.run(*alter)[1] if "ELR" in line]
-        every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
-        found["none"] = [
-            line for line in stand.run(*every, "--delete-config", "min.insync.replicas")[1] if "ELR" in line
-        ]
-        return found
-
-    play(scenario)
+@side_by_side_in_soak
+def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand) -> Transcript:
+    stand.create("away", "abc", "bca")
+    stand.create("away-alone", "b")
+    stand.create("eligible", "ab", "ba")
+    stand.create("eligible-alone", "b")
+    stand.create("stuck", "ac")
+    stand.create("led", "ba")
+    least = ("--entity-type", "topics", "--add-config", "min.insync.replicas=2", "--entity-name")
+    preferred = ("--election-type", "preferred", "--topic", "led", "--partition", "0")
+    found = {
+        "configs": [stand.run("configs", "--alter", *least, topic) for topic in ("away", "eligible")],
+        "before": stand.topics("--describe", "--topic", "away"),
+        "election that is not needed": stand.run("leader-election", *preferred),
+    }
+    stand.stop(1)
+    stand.until(lambda: not any("b" in part.isr for topic in ("away", "eligible") for part in stand.parts(topic)))
+    stand.until(lambda: all(part.leader == "a" for part in stand.parts("led")))
+    found["election of the one that is away"] = stand.run("leader-election", *preferred)
+    for option in ("under-replicated", "at-min-isr", "under-min-isr", "unavailable"):
+        found[option] = stand.topics("--describe", "--topic", "away", f"--{option}-partitions")
+    found["alone"] = stand.topics("--describe", "--topic", "away-alone", "--unavailable-partitions")
+    # A replica that leaves below min.insync.replicas stays eligible.
+    found["eligible"] = [stand.rows("eligible"), stand.rows("eligible-alone")]
+    found["stuck"] = stuck(stand)
+    stand.start(1)
+    stand.until(lambda: all(len(part.isr) == len(part.replicas) for part in stand.parts("away", "eligible", "led")))
+    stand.until(lambda: {part.leader for part in stand.parts("eligible-alone")} == {"b"})
+    found["after"] = [sorted(re.findall(r"Isr: (\S*)", row)[0].split(",")) for row in stand.rows("away")]
+    found["election"] = stand.run("leader-election", *preferred)
+    stand.until(lambda: {part.leader for part in stand.parts("led")} == {"b"})
+    found["led"] = [re.findall(r"Leader: \S+", row) for row in stand.rows("led")]
+    found["back"] = [
+        re.findall(r"Elr: .*", row) for topic in ("eligible", "eligible-alone") for row in stand.rows(topic)
+    ]
+    # This config is the same for all brokers: it can be neither removed nor set for a single broker.
+    one = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[0]))
+    alter = ("configs", "--alter", *one, "--add-config", "min.insync.replicas=2")
+    found["one broker"] = [line for line in stand.run(*alter)[1] if "ELR" in line]
+    every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
+    found["none"] = [line for line in stand.run(*every, "--delete-config", "min.insync.replicas")[1] if "ELR" in line]
+    return found
 
 
 def stuck(stand: Stand) -> Transcript:
@@ -223,227 +201,214 @@ def stuck(stand: Stand) -> Transcript:
     }
 
 
-def test_features_are_raised_and_lowered(play: Callable[[Scenario], None]) -> None:
+@side_by_side_in_soak
+def test_features_are_raised_and_lowered(stand: Stand) -> Transcript:
     name = "eligible.leader.replicas.version"
 
-    def scenario(stand: Stand) -> Transcript:
-        def level(wanted: int) -> object:
-            # Apache Kafka answers before all of its brokers have applied a change.
-            def rows() -> list[str]:
-                described = stand.run("features", "describe")[1]
-                return [row.partition(" Epoch")[0] for row in described if name in row]
-
-            stand.until(lambda: rows()[0].endswith(f": {wanted}"))
-            return rows()
-
-        def change(*args: str) -> tuple[int, list[str]]:
-            code, output = stand.run("features", *args)
-            return code, [re.sub(r"(Local controller|Broker) \d+", r"\1 ID", row) for row in output]
-
-        def minimum() -> list[str]:
-            output = stand.run("configs", "--describe", "--entity-type", "brokers", "--entity-default")[1]
-            return [row.partition(" ")[0] for row in output if "min.insync.replicas" in row]
-
-        def epoch() -> int:
+    def level(wanted: int) -> object:
+        # Apache Kafka answers before all of its brokers have applied a change.
+        def rows() -> list[str]:
             described = stand.run("features", "describe")[1]
-            return int(next(re.findall(r"Epoch: (\d+)", row) for row in described if name in row)[0])
+            return [row.partition(" Epoch")[0] for row in described if name in row]
 
-        found = {"first": level(1)}
-        before = epoch()
-        found["tried"] = change("disable", "--feature", name, "--dry-run")
-        found["still on"] = level(1)
-        found["off"] = change("disable", "--feature", name)
-        found["is off"] = level(0)
-        found["the minimum stays"] = minimum()
-        every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
-        found["the minimum goes"] = stand.run(*every, "--delete-config", "min.insync.replicas")
-        stand.until(lambda: not minimum())
-        found["no downgrade"] = change("downgrade", "--feature", f"{name}=1")
-        found["tried to raise"] = change("upgrade", "--feature", f"{name}=1", "--dry-run")
-        found["still off"] = level(0)
-        found["on"] = change("upgrade", "--feature", f"{name}=1")
-        found["is on"] = level(1)
-        stand.until(lambda: bool(minimum()))
-        found["the minimum is back"] = minimum()
-        found["once more"] = change("upgrade", "--feature", f"{name}=1")
-        found["too high"] = change("upgrade", "--feature", f"{name}=2")
-        found["unknown"] = change("upgrade", "--feature", "tides.version=1")
-        found["all or none"] = change("downgrade", "--feature", f"{name}=0", "--feature", "tides.version=1")
-        found["down"] = change("downgrade", "--feature", f"{name}=0", "--unsafe")
-        found["is down"] = level(0)
-        found["up again"] = change("upgrade", "--feature", f"{name}=1")
-        found["epoch rises"] = epoch() > before
-        return found
+        stand.until(lambda: rows()[0].endswith(f": {wanted}"))
+        return rows()
 
-    play(scenario)
+    def change(*args: str) -> tuple[int, list[str]]:
+        code, output = stand.run("features", *args)
+        return code, [re.sub(r"(Local controller|Broker) \d+", r"\1 ID", row) for row in output]
+
+    def minimum() -> list[str]:
+        output = stand.run("configs", "--describe", "--entity-type", "brokers", "--entity-default")[1]
+        return [row.partition(" ")[0] for row in output if "min.insync.replicas" in row]
+
+    def epoch() -> int:
+        described = stand.run("features", "describe")[1]
+        return int(next(re.findall(r"Epoch: (\d+)", row) for row in described if name in row)[0])
+
+    found = {"first": level(1)}
+    before = epoch()
+    found["tried"] = change("disable", "--feature", name, "--dry-run")
+    found["still on"] = level(1)
+    found["off"] = change("disable", "--feature", name)
+    found["is off"] = level(0)
+    found["the minimum stays"] = minimum()
+    every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
+    found["the minimum goes"] = stand.run(*every, "--delete-config", "min.insync.replicas")
+    stand.until(lambda: not minimum())
+    found["no downgrade"] = change("downgrade", "--feature", f"{name}=1")
+    found["tried to raise"] = change("upgrade", "--feature", f"{name}=1", "--dry-run")
+    found["still off"] = level(0)
+    found["on"] = change("upgrade", "--feature", f"{name}=1")
+    found["is on"] = level(1)
+    stand.until(lambda: bool(minimum()))
+    found["the minimum is back"] = minimum()
+    found["once more"] = change("upgrade", "--feature", f"{name}=1")
+    found["too high"] = change("upgrade", "--feature", f"{name}=2")
+    found["unknown"] = change("upgrade", "--feature", "tides.version=1")
+    found["all or none"] = change("downgrade", "--feature", f"{name}=0", "--feature", "tides.version=1")
+    found["down"] = change("downgrade", "--feature", f"{name}=0", "--unsafe")
+    found["is down"] = level(0)
+    found["up again"] = change("upgrade", "--feature", f"{name}=1")
+    found["epoch rises"] = epoch() > before
+    return found
 
 
-def test_partitions_are_reassigned(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        stand.create("moved", "ab", "bc")
-        fill(stand.three.bootstrap, "moved", 200)
-        wanted = stand.tools.scratch("to-move.json")
-        wanted.write_text(json.dumps({"version": 1, "topics": [{"topic": "moved"}]}))
-        brokers = ",".join(map(str, stand.three.nodes))
-        options = ("--topics-to-move-json-file", str(wanted), "--broker-list", brokers)
-        ran = stand.tools.java("reassign", "--bootstrap-server", stand.three.bootstrap, "--generate", *options)
-        plan = stand.plan("moved", "ca", "bac")
-        found = {"generate": [ran.code, ran.lines[0], ran.lines[2], len(json.loads(ran.lines[-1])["partitions"])]}
-        found["execute"] = stand.reassign("--execute", "--reassignment-json-file", plan)
-        stand.until(
-            lambda: (
-                not any(
-                    "still in progress" in row
-                    for row in stand.reassign("--verify", "--reassignment-json-file", plan)[1]
-                )
+@side_by_side_in_soak
+def test_partitions_are_reassigned(stand: Stand) -> Transcript:
+    stand.create("moved", "ab", "bc")
+    fill(stand.three.bootstrap, "moved", 200)
+    wanted = stand.tools.scratch("to-move.json")
+    wanted.write_text(json.dumps({"version": 1, "topics": [{"topic": "moved"}]}))
+    brokers = ",".join(map(str, stand.three.nodes))
+    options = ("--topics-to-move-json-file", str(wanted), "--broker-list", brokers)
+    ran = stand.tools.java("reassign", "--bootstrap-server", stand.three.bootstrap, "--generate", *options)
+    plan = stand.plan("moved", "ca", "bac")
+    found = {"generate": [ran.code, ran.lines[0], ran.lines[2], len(json.loads(ran.lines[-1])["partitions"])]}
+    found["execute"] = stand.reassign("--execute", "--reassignment-json-file", plan)
+    stand.until(
+        lambda: (
+            not any(
+                "still in progress" in row for row in stand.reassign("--verify", "--reassignment-json-file", plan)[1]
             )
         )
-        found["verify"] = stand.reassign("--verify", "--reassignment-json-file", plan)
-        found["list"] = stand.reassign("--list")
-        found["execute again"] = stand.reassign("--execute", "--reassignment-json-file", plan)
-        found["cancel what is done"] = stand.reassign("--cancel", "--reassignment-json-file", plan)
-        found["rows"] = [re.findall(r"Replicas: (\S+)", row) for row in stand.rows("moved")]
-        found["end"] = stand.run("get-offsets", "--topic", "moved")
-        return found
-
-    play(scenario)
-
-
-def test_a_reassignment_is_throttled(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        topic = "throttled"
-        # Several times as much as a follower fetches at once, so the quota is exceeded long before the end.
-        slow, fast = "50000", "100000000"
-        stand.create(topic, "ab")
-        producer = Producer(at(stand.three.bootstrap))
-        for _ in range(8):
-            producer.produce(topic, bytes(500_000), partition=0)
-        assert producer.flush(30) == 0
-        plan = ("--reassignment-json-file", stand.plan(topic, "ac"))
-
-        def throttles() -> dict[str, object]:
-            entities = {"topic": ("topics", topic)}
-            entities |= {name: ("brokers", str(node)) for name, node in zip(NAMES, stand.three.nodes, strict=True)}
-            found_configs: dict[str, object] = {}
-            for name, (kind, entity) in entities.items():
-                ran = stand.tools.java(
-                    *("configs", "--bootstrap-server", stand.three.bootstrap),
-                    *("--describe", "--entity-type", kind, "--entity-name", entity),
-                ).ok()
-                found = dict(re.findall(r"^(\S+\.throttled\.\w+)=(\S*)", "\n".join(ran.lines), re.M))
-                if kind == "topics":
-                    found = {key: stand.replicas(value) for key, value in found.items()}
-                found_configs[name] = found
-            return found_configs
-
-        def settled(rate: str | None) -> object:
-            # Apache Kafka answers before all of its brokers have applied a change.
-            stand.until(lambda: (f"'{rate}'" in str(throttles())) if rate else "throttled" not in str(throttles()))
-            return throttles()
-
-        def verify() -> object:
-            return stand.reassign("--verify", *plan)
-
-        found = {"execute": stand.reassign("--execute", *plan, "--throttle", slow), "set": settled(slow)}
-        found["verify while it moves"] = verify()
-        found["again"] = stand.reassign("--execute", *plan, "--throttle", fast)
-        found["still set"] = throttles()
-        found["faster"] = stand.reassign("--execute", "--additional", *plan, "--throttle", fast)
-        stand.until(lambda: "still in progress" not in str(verify()))
-        found["verify"] = verify()
-        found["lifted"] = settled(None)
-
-        # The partition is moved back with our own command.
-        ours = ("topics", "reassign", topic)
-        back = ("--replicas", ",".join(map(str, stand.nodes("ab"))))
-        found["ours moves"] = len(stand.strandline(*ours, *back, "--throttle", slow).splitlines())
-        found["ours set"] = settled(slow)
-        found["ours verifies while it moves"] = len(stand.strandline(*ours, "--verify").splitlines())
-        found["ours leaves it"] = throttles()
-        found["ours is done"] = stand.strandline(*ours, *back, "--throttle", fast, "--wait")
-        found["ours lifted"] = settled(None)
-        stand.strandline(*ours, *back, "--throttle", fast)
-        stand.until(lambda: stand.strandline(*ours, "--verify") == "")
-        found["ours verified"] = settled(None)
-        found["rows"] = [re.findall(r"Replicas: (\S+)", row) for row in stand.rows(topic)]
-        return found
-
-    play(scenario)
+    )
+    found["verify"] = stand.reassign("--verify", "--reassignment-json-file", plan)
+    found["list"] = stand.reassign("--list")
+    found["execute again"] = stand.reassign("--execute", "--reassignment-json-file", plan)
+    found["cancel what is done"] = stand.reassign("--cancel", "--reassignment-json-file", plan)
+    found["rows"] = [re.findall(r"Replicas: (\S+)", row) for row in stand.rows("moved")]
+    found["end"] = stand.run("get-offsets", "--topic", "moved")
+    return found
 
 
-def test_an_unclean_leader_is_elected(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        stand.create("unclean", "ab")
-        unclean = ("--election-type", "unclean", "--topic", "unclean", "--partition", "0")
-        found = {"where one leads": stand.run("leader-election", *unclean)}
-        # Only broker b has all records, and is stopped.
-        stand.stop(0)
-        stand.stop(1)
-        stand.start(0)
-        stand.until(lambda: "Leader: none" in stand.rows("unclean")[0])
-        found["unclean"] = stand.run("leader-election", *unclean)
-        found["led by the other"] = [re.findall(r"Leader: \S+|Isr: \S*", row) for row in stand.rows("unclean")]
-        stand.start(1)
-        stand.until(lambda: not stand.topics("--describe", "--unavailable-partitions")[1])
-        return found
+@side_by_side_in_soak
+def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
+    topic = "throttled"
+    # Several times as much as a follower fetches at once, so the quota is exceeded long before the end.
+    slow, fast = "50000", "100000000"
+    stand.create(topic, "ab")
+    producer = Producer(at(stand.three.bootstrap))
+    for _ in range(8):
+        producer.produce(topic, bytes(500_000), partition=0)
+    assert producer.flush(30) == 0
+    plan = ("--reassignment-json-file", stand.plan(topic, "ac"))
 
-    play(scenario)
+    def throttles() -> dict[str, object]:
+        entities = {"topic": ("topics", topic)}
+        entities |= {name: ("brokers", str(node)) for name, node in zip(NAMES, stand.three.nodes, strict=True)}
+        found_configs: dict[str, object] = {}
+        for name, (kind, entity) in entities.items():
+            ran = stand.tools.java(
+                *("configs", "--bootstrap-server", stand.three.bootstrap),
+                *("--describe", "--entity-type", kind, "--entity-name", entity),
+            ).ok()
+            found = dict(re.findall(r"^(\S+\.throttled\.\w+)=(\S*)", "\n".join(ran.lines), re.M))
+            if kind == "topics":
+                found = {key: stand.replicas(value) for key, value in found.items()}
+            found_configs[name] = found
+        return found_configs
+
+    def settled(rate: str | None) -> object:
+        # Apache Kafka answers before all of its brokers have applied a change.
+        stand.until(lambda: (f"'{rate}'" in str(throttles())) if rate else "throttled" not in str(throttles()))
+        return throttles()
+
+    def verify() -> object:
+        return stand.reassign("--verify", *plan)
+
+    found = {"execute": stand.reassign("--execute", *plan, "--throttle", slow), "set": settled(slow)}
+    found["verify while it moves"] = verify()
+    found["again"] = stand.reassign("--execute", *plan, "--throttle", fast)
+    found["still set"] = throttles()
+    found["faster"] = stand.reassign("--execute", "--additional", *plan, "--throttle", fast)
+    stand.until(lambda: "still in progress" not in str(verify()))
+    found["verify"] = verify()
+    found["lifted"] = settled(None)
+
+    # The partition is moved back with our own command.
+    ours = ("topics", "reassign", topic)
+    back = ("--replicas", ",".join(map(str, stand.nodes("ab"))))
+    found["ours moves"] = len(stand.strandline(*ours, *back, "--throttle", slow).splitlines())
+    found["ours set"] = settled(slow)
+    found["ours verifies while it moves"] = len(stand.strandline(*ours, "--verify").splitlines())
+    found["ours leaves it"] = throttles()
+    found["ours is done"] = stand.strandline(*ours, *back, "--throttle", fast, "--wait")
+    found["ours lifted"] = settled(None)
+    stand.strandline(*ours, *back, "--throttle", fast)
+    stand.until(lambda: stand.strandline(*ours, "--verify") == "")
+    found["ours verified"] = settled(None)
+    found["rows"] = [re.findall(r"Replicas: (\S+)", row) for row in stand.rows(topic)]
+    return found
 
 
-def test_configs_and_versions_of_brokers_are_described(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        broker = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[1]))
-        everyone = ("--entity-type", "brokers", "--entity-default")
-
-        def found_configs(key: str, of: tuple[str, ...], there: bool = True) -> object:
-            # Apache Kafka answers before all of its brokers have applied a change, so the next answer may be older, or
-            # have the new synonyms with the old value.
-            answers: list[object] = []
-
-            def is_applied() -> bool:
-                answers.append(stand.run("configs", "--describe", *of))
-                return (key in str(answers[-1])) == there
-
-            stand.until(is_applied)
-            return answers[-1]
-
-        found = {
-            "alter": stand.run("configs", "--alter", *broker, "--add-config", "log.cleaner.threads=2"),
-            "describe": found_configs("log.cleaner.threads=2 sensitive", broker),
-            "alter all": stand.run("configs", "--alter", *everyone, "--add-config", "message.max.bytes=2000000"),
-            "describe all": found_configs("message.max.bytes=2000000 sensitive", everyone),
-            "delete": stand.run("configs", "--alter", *broker, "--delete-config", "log.cleaner.threads"),
-            "delete all": stand.run("configs", "--alter", *everyone, "--delete-config", "message.max.bytes"),
-            "describe none": found_configs("message.max.bytes", everyone, there=False),
-        }
-        rate = "follower.replication.throttled.rate"
-        found["throttle all"] = stand.run("configs", "--alter", *everyone, "--add-config", f"{rate}=5000")
-        found["describe the throttle of all"] = found_configs(f"{rate}=5000 sensitive", everyone)
-        found["throttle one"] = stand.run("configs", "--alter", *broker, "--add-config", f"{rate}=7000")
-        found["describe the throttle of one"] = found_configs(f"{rate}=7000 sensitive", broker)
-        for entity in (broker, everyone):
-            stand.run("configs", "--alter", *entity, "--delete-config", rate)
-            found_configs(rate, entity, there=False)
-        code, output = stand.run("api-versions")
-        heads = sorted(row.replace("id: ", "replica ") for row in output if row.startswith("HOST:PORT"))
-        found["versions"] = [code, len(heads), sum("Produce(0)" in row for row in output)]
-        return found
-
-    play(scenario)
+@side_by_side_in_soak
+def test_an_unclean_leader_is_elected(stand: Stand) -> Transcript:
+    stand.create("unclean", "ab")
+    unclean = ("--election-type", "unclean", "--topic", "unclean", "--partition", "0")
+    found = {"where one leads": stand.run("leader-election", *unclean)}
+    # Only broker b has all records, and is stopped.
+    stand.stop(0)
+    stand.stop(1)
+    stand.start(0)
+    stand.until(lambda: "Leader: none" in stand.rows("unclean")[0])
+    found["unclean"] = stand.run("leader-election", *unclean)
+    found["led by the other"] = [re.findall(r"Leader: \S+|Isr: \S*", row) for row in stand.rows("unclean")]
+    stand.start(1)
+    stand.until(lambda: not stand.topics("--describe", "--unavailable-partitions")[1])
+    return found
 
 
-def test_replicas_are_verified(play: Callable[[Scenario], None]) -> None:
-    def scenario(stand: Stand) -> Transcript:
-        stand.create("same", "abc", "bca")
-        fill(stand.three.bootstrap, "same", 500)
-        options = ("--broker-list", stand.three.bootstrap, "--topics-include", "same", "--report-interval-ms", "500")
-        output = stand.tools.first_lines("replica-verification", *options, count=4)
-        # The first line describes the start, and the others what was verified.
-        return [re.sub(r"^.*?: ", "", row) for row in named(stand.three, "\n".join(output))[1:2]], [
-            re.findall(r"max lag is (\d+)", row) for row in output[2:]
-        ]
+@side_by_side_in_soak
+def test_configs_and_versions_of_brokers_are_described(stand: Stand) -> Transcript:
+    broker = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[1]))
+    everyone = ("--entity-type", "brokers", "--entity-default")
 
-    play(scenario)
+    def found_configs(key: str, of: tuple[str, ...], there: bool = True) -> object:
+        # Apache Kafka answers before all of its brokers have applied a change, so the next answer may be older, or
+        # have the new synonyms with the old value.
+        answers: list[object] = []
+
+        def is_applied() -> bool:
+            answers.append(stand.run("configs", "--describe", *of))
+            return (key in str(answers[-1])) == there
+
+        stand.until(is_applied)
+        return answers[-1]
+
+    found = {
+        "alter": stand.run("configs", "--alter", *broker, "--add-config", "log.cleaner.threads=2"),
+        "describe": found_configs("log.cleaner.threads=2 sensitive", broker),
+        "alter all": stand.run("configs", "--alter", *everyone, "--add-config", "message.max.bytes=2000000"),
+        "describe all": found_configs("message.max.bytes=2000000 sensitive", everyone),
+        "delete": stand.run("configs", "--alter", *broker, "--delete-config", "log.cleaner.threads"),
+        "delete all": stand.run("configs", "--alter", *everyone, "--delete-config", "message.max.bytes"),
+        "describe none": found_configs("message.max.bytes", everyone, there=False),
+    }
+    rate = "follower.replication.throttled.rate"
+    found["throttle all"] = stand.run("configs", "--alter", *everyone, "--add-config", f"{rate}=5000")
+    found["describe the throttle of all"] = found_configs(f"{rate}=5000 sensitive", everyone)
+    found["throttle one"] = stand.run("configs", "--alter", *broker, "--add-config", f"{rate}=7000")
+    found["describe the throttle of one"] = found_configs(f"{rate}=7000 sensitive", broker)
+    for entity in (broker, everyone):
+        stand.run("configs", "--alter", *entity, "--delete-config", rate)
+        found_configs(rate, entity, there=False)
+    code, output = stand.run("api-versions")
+    heads = sorted(row.replace("id: ", "replica ") for row in output if row.startswith("HOST:PORT"))
+    found["versions"] = [code, len(heads), sum("Produce(0)" in row for row in output)]
+    return found
+
+
+@side_by_side_in_soak
+def test_replicas_are_verified(stand: Stand) -> Transcript:
+    stand.create("same", "abc", "bca")
+    fill(stand.three.bootstrap, "same", 500)
+    options = ("--broker-list", stand.three.bootstrap, "--topics-include", "same", "--report-interval-ms", "500")
+    output = stand.tools.first_lines("replica-verification", *options, count=4)
+    # The first line describes the start, and the others what was verified.
+    return [re.sub(r"^.*?: ", "", row) for row in named(stand.three, "\n".join(output))[1:2]], [
+        re.findall(r"max lag is (\d+)", row) for row in output[2:]
+    ]
 
 
 def test_a_broker_that_is_killed_is_seen_by_kafkas_tools(ours: Ours, tools: Tools) -> None:

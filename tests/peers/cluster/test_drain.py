@@ -8,6 +8,7 @@ import pytest
 import strandline as sl
 from support import wire
 from support.brokers import Broker
+from support.compare import Transcript, side_by_side
 from support.three import KafkaCluster
 from support.topics import create, fill
 from support.waiting import until
@@ -66,9 +67,9 @@ def unregister_controller(address: str, node: int) -> int:
     return int(struct.unpack_from(">h", reply, 9)[0])
 
 
-def test_an_unknown_controller_is_refused_as_by_kafka(three: KafkaCluster, strandline: Broker) -> None:
-    addresses = (three.bootstrap.split(",")[0], strandline.bootstrap)
-    assert [unregister_controller(address, 99) for address in addresses] == [136, 136]
+@side_by_side
+def test_an_unknown_controller_is_refused(bootstrap: str) -> Transcript:
+    return {"error code": unregister_controller(bootstrap, 99)}
 
 
 def test_a_voter_cannot_be_unregistered(strandline: Broker) -> None:

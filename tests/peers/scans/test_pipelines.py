@@ -4,7 +4,6 @@ import pyarrow as pa
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import create, wake_groups
 
 QUERY = """SELECT epoch_ms(window_start) AS start, country, sum(amount)::BIGINT AS total
@@ -12,7 +11,7 @@ QUERY = """SELECT epoch_ms(window_start) AS start, country, sum(amount)::BIGINT 
 
 
 @side_by_side
-def test_windows_a_table_and_rejected_rows(bootstrap: str, _tools: Tools) -> Transcript:
+def test_windows_a_table_and_rejected_rows(bootstrap: str) -> Transcript:
     orders, users = create(bootstrap, "piped-orders", 1), create(bootstrap, "piped-users", 2)
     wake_groups(bootstrap)
     with sl.connect(bootstrap) as client, client.producer() as producer:

@@ -8,15 +8,13 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import strandline as sl
-from support.brokers import Broker
 from support.compare import Transcript, side_by_side
 from support.scans import CODECS, FIRST, plain, produce, rows, transact
-from support.tools import Tools
 from support.topics import at, create, fill, wake_groups
 
 
 @side_by_side
-def test_every_codec_and_every_kind_of_record(bootstrap: str, _tools: Tools) -> Transcript:
+def test_every_codec_and_every_kind_of_record(bootstrap: str) -> Transcript:
     found = {}
     client = sl.connect(bootstrap)
     for codec in CODECS:
@@ -32,7 +30,7 @@ def test_every_codec_and_every_kind_of_record(bootstrap: str, _tools: Tools) -> 
 
 
 @side_by_side
-def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str, _tools: Tools) -> Transcript:
+def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "scan-bounds", 3)
     produce(bootstrap, topic, "lz4", 90, partitions=3)
     # Timestamps that are not sorted, as from producers on several machines.
@@ -72,7 +70,7 @@ def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str, _tools: Tools) -
 
 
 @side_by_side
-def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str, _tools: Tools) -> Transcript:
+def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "scan-json")
     values = [{"carrier": "UA", "delay": 2.5, "stops": ["EWR", "IAH"]}, {"carrier": "AA", "at": {"gate": 7}}, {}]
     producer = Producer({**at(bootstrap), "compression.type": "zstd", "linger.ms": 50})
@@ -97,7 +95,7 @@ def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str, _tools: Too
 
 
 @side_by_side
-def test_deleted_records_are_reported(bootstrap: str, _tools: Tools) -> Transcript:
+def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "scan-gone")
     fill(bootstrap, topic, 20)
     client = sl.connect(bootstrap)
@@ -121,11 +119,11 @@ def test_deleted_records_are_reported(bootstrap: str, _tools: Tools) -> Transcri
     return found
 
 
-def test_read_committed_excludes_open_and_aborted_transactions(kafka: Broker) -> None:
-    """Our broker does not support transactions yet, so only Apache Kafka is tested."""
-    topic = create(kafka.bootstrap, "scan-transactions")
-    transact(kafka.bootstrap, topic)
-    client = sl.connect(kafka.bootstrap)
+@side_by_side
+def test_read_committed_excludes_open_and_aborted_transactions(bootstrap: str) -> Transcript:
+    topic = create(bootstrap, "scan-transactions")
+    transact(bootstrap, topic)
+    client = sl.connect(bootstrap)
     scans = {
         isolation: client.topic(topic).scan(columns=["value"], value="utf8", isolation=isolation)
         for isolation in ("read_uncommitted", "read_committed")
@@ -138,3 +136,4 @@ def test_read_committed_excludes_open_and_aborted_transactions(kafka: Broker) ->
     assert sorted(values["read_uncommitted"]) == sorted(plain)
     assert values["read_committed"] == ["commit 0", "commit 1", "commit 2", "plain 0", "plain 1"]
     client.close()
+    return values

@@ -7,9 +7,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from support.compare import Stage, Transcript
+from support.compare import Transcript, side_by_side
 from support.scans import produce, rows
-from support.tools import Tools
 from support.topics import create
 from support.workers import read_by_workers, three_workers
 
@@ -21,16 +20,13 @@ def workers() -> Iterator[Any]:
         yield client
 
 
-def test_three_workers_read_what_one_reads(stage: Stage, workers: Any) -> None:
-    def scenario(bootstrap: str, _tools: Tools) -> Transcript:
-        topic = create(bootstrap, "splits", 6)
-        produce(bootstrap, topic, "zstd", 3_000, partitions=6)
-        client = sl.connect(bootstrap, client_id="splits")
+@side_by_side
+def test_three_workers_read_what_one_reads(bootstrap: str, workers: Any) -> Transcript:
+    topic = create(bootstrap, "splits", 6)
+    produce(bootstrap, topic, "zstd", 3_000, partitions=6)
+    with sl.connect(bootstrap, client_id="splits") as client:
         scan = client.topic(topic).scan()
         parts = scan.splits(9)
         processes, tables = read_by_workers(workers, parts)
         assert pa.concat_tables(tables).to_pylist() == scan.to_pyarrow().to_pylist()
-        client.close()
         return [len(processes), [table.num_rows for table in tables], [part.count() for part in parts], rows(parts[4])]
-
-    stage.play(scenario)

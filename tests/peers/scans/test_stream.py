@@ -3,10 +3,8 @@
 from confluent_kafka import Consumer, TopicPartition
 
 import strandline as sl
-from support.brokers import Broker
 from support.compare import Transcript, side_by_side
 from support.scans import CODECS, plain, produce, transact
-from support.tools import Tools
 from support.topics import at, create, fill, wake_groups
 
 
@@ -19,7 +17,7 @@ def read(stream: sl.Stream, count: int) -> list[dict[str, object]]:
 
 
 @side_by_side
-def test_every_codec_and_every_kind_of_record(bootstrap: str, _tools: Tools) -> Transcript:
+def test_every_codec_and_every_kind_of_record(bootstrap: str) -> Transcript:
     found = []
     client = sl.connect(bootstrap)
     for codec in CODECS:
@@ -34,7 +32,7 @@ def test_every_codec_and_every_kind_of_record(bootstrap: str, _tools: Tools) -> 
 
 
 @side_by_side
-def test_a_group_continues_at_its_committed_offsets(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_group_continues_at_its_committed_offsets(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "stream-group", 2)
     for partition in range(2):
         fill(bootstrap, topic, 20, partition)
@@ -67,7 +65,7 @@ def test_a_group_continues_at_its_committed_offsets(bootstrap: str, _tools: Tool
 
 
 @side_by_side
-def test_deleted_records_are_reported(bootstrap: str, _tools: Tools) -> Transcript:
+def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "stream-gone")
     fill(bootstrap, topic, 20)
     client = sl.connect(bootstrap, metadata_max_age_ms=100)
@@ -84,11 +82,11 @@ def test_deleted_records_are_reported(bootstrap: str, _tools: Tools) -> Transcri
     return found
 
 
-def test_read_committed_returns_only_committed_records(kafka: Broker) -> None:
-    """Our broker does not support transactions yet, so only Apache Kafka is tested."""
-    topic = create(kafka.bootstrap, "stream-transactions")
-    transact(kafka.bootstrap, topic)
-    client = sl.connect(kafka.bootstrap)
+@side_by_side
+def test_read_committed_returns_only_committed_records(bootstrap: str) -> Transcript:
+    topic = create(bootstrap, "stream-transactions")
+    transact(bootstrap, topic)
+    client = sl.connect(bootstrap)
     options = {"columns": ["value"], "value": "utf8", "max_wait": 0, "isolation": "read_committed"}
     found: list[str] = []
     with client.topic(topic).stream("earliest", **options) as stream:
@@ -97,3 +95,4 @@ def test_read_committed_returns_only_committed_records(kafka: Broker) -> None:
         assert stream.poll(timeout=0.2) is None
     assert found == ["commit 0", "commit 1", "commit 2", "plain 0", "plain 1"]
     client.close()
+    return found

@@ -4,14 +4,13 @@ import pyarrow as pa
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import create
 
 FIRST = 1_600_000_000_000
 
 
 @side_by_side
-def test_a_table_is_sent_scanned_and_copied(bootstrap: str, _tools: Tools) -> Transcript:
+def test_a_table_is_sent_scanned_and_copied(bootstrap: str) -> Transcript:
     count = 20_000
     create(bootstrap, "rows", 3)
     create(bootstrap, "copy", 3)
@@ -47,7 +46,7 @@ def test_a_table_is_sent_scanned_and_copied(bootstrap: str, _tools: Tools) -> Tr
 
 
 @side_by_side
-def test_rows_that_a_broker_refuses_are_reported(bootstrap: str, _tools: Tools) -> Transcript:
+def test_rows_that_a_broker_refuses_are_reported(bootstrap: str) -> Transcript:
     create(bootstrap, "narrow", 1, max_message_bytes="2000")
     table = pa.table({"v": [b"x" * (5000 if n % 10 == 3 else 10) for n in range(100)]})
     client = sl.connect(bootstrap)

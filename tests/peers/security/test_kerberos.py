@@ -13,7 +13,6 @@ import pytest
 
 import strandline as sl
 from support.brokers import Missing, free_port, properties, strandline_binary
-from support.compare import absent
 from support.realm import MISSING, NAME, Realm, skew
 from support.secure import SecureBroker
 from support.tools import Tools
@@ -26,8 +25,7 @@ SASL = {"security_protocol": "SASL_PLAINTEXT"}
 def realm(any_realm: Realm | None, monkeypatch: pytest.MonkeyPatch) -> Realm:
     """The realm, which this process and its children use."""
     if any_realm is None:
-        absent(Missing(MISSING))
-    assert any_realm is not None
+        raise Missing(MISSING)
     for name, value in any_realm.environment.items():
         monkeypatch.setenv(name, value)
     return any_realm
@@ -238,7 +236,7 @@ def test_kcat_logs_in(
     secure_strandline: SecureBroker, realm: Realm, tools: Tools, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not [*Path("/usr").glob("lib*/sasl2/libgssapiv2.so*"), *Path("/usr/lib").glob("*/sasl2/libgssapiv2.so*")]:
-        absent(Missing("kcat has no Kerberos here (Debian: apt-get install libsasl2-modules-gssapi-mit)"))
+        raise Missing("kcat has no Kerberos here (Debian: apt-get install libsasl2-modules-gssapi-mit)")
     monkeypatch.setenv("KRB5CCNAME", str(realm.kinit("alice", tmp_path / "tickets")))
     common = ["-b", secure_strandline.at("KERBEROS"), "-t", "by-kcat", "-X", "security.protocol=SASL_PLAINTEXT"]
     common += ["-X", "sasl.kerberos.min.time.before.relogin=0"]

@@ -1,14 +1,14 @@
 """The log cleaners of both brokers keep the same records of the same log."""
 
-import re
-import time
 from collections.abc import Callable
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from support.brokers import Broker
-from support.compare import Stage, Transcript, compare
+from support.compare import Transcript, side_by_side
 from support.log_files import TIME, dump, files_of
+from support.polling import settled
+from support.tools import Tools
 from support.topics import at, create
 
 Row = tuple[str, str | None, int]
@@ -41,18 +41,13 @@ def rows(broker: Broker, topic: str) -> list[Row]:
 
 def wait_for(broker: Broker, topic: str, cleaned: Callable[[list[Row]], bool]) -> list[Row]:
     """Read the topic repeatedly until the cleaner has compacted it."""
-    deadline = time.monotonic() + 60
-    while not cleaned(found := rows(broker, topic)):
-        assert time.monotonic() < deadline, f"{broker.name} did not compact {topic}: {found}"
-    return found
+    return settled(f"{topic} is compacted", lambda: rows(broker, topic), cleaned)
 
 
-def cleaned_to(broker: Broker, topic: str) -> list[str]:
-    """Return the lines about a topic in `cleaner-offset-checkpoint`."""
-    deadline = time.monotonic() + 60
-    while not (rows := re.findall(rf"^{topic} .*$", (broker.data_dir / CHECKPOINT).read_text(), re.M)):
-        assert time.monotonic() < deadline, f"{broker.name} wrote nothing down of {topic}"
-    return rows
+def until_cleaned_to(broker: Broker, topic: str, offset: int) -> None:
+    """Wait until `cleaner-offset-checkpoint` has this offset for partition 0 of a topic."""
+    path = broker.data_dir / CHECKPOINT
+    settled(f"{topic} is cleaned", lambda: path.read_text().splitlines(), lambda lines: f"{topic} 0 {offset}" in lines)
 
 
 CHECKPOINT = "cleaner-offset-checkpoint"
@@ -60,49 +55,43 @@ LOG = [[(f"k{m}", f"v{n}.{m}") for m in range(n % 7, 40, 1 + n % 5)] for n in ra
 SETTINGS = {"cleanup_policy": "compact", "segment_ms": "1000", "min_cleanable_dirty_ratio": "0.01"}
 
 
-def test_the_same_records_survive(stage: Stage) -> None:
-    transcripts: list[Transcript] = []
-    for broker in stage.brokers:
-        transcript: list[object] = []
-        for codec in ("none", "zstd"):
-            topic = f"compacted-{codec}"
-            create(broker.bootstrap, topic, **SETTINGS)
-            send(broker, topic, LOG, TIME, **{"compression.type": codec})
-            # Only the active segment, which has the last batch, may contain older records of a key.
-            before = sum(len(batch) for batch in LOG[:-1])
+@side_by_side
+def test_the_same_records_survive(broker: Broker, tools: Tools) -> Transcript:
+    transcript: list[object] = []
+    for codec in ("none", "zstd"):
+        topic = f"compacted-{codec}"
+        create(broker.bootstrap, topic, **SETTINGS)
+        send(broker, topic, LOG, TIME, **{"compression.type": codec})
+        # Only the active segment, which has the last batch, may contain older records of a key.
+        before = sum(len(batch) for batch in LOG[:-1])
 
-            def once(found: list[Row], before: int = before) -> bool:
-                keys = [key for key, _, offset in found if offset < before]
-                return len(keys) == len(set(keys))
+        def once(found: list[Row], before: int = before) -> bool:
+            keys = [key for key, _, offset in found if offset < before]
+            return len(keys) == len(set(keys))
 
-            transcript += wait_for(broker, topic, once)
-            transcript += cleaned_to(broker, topic)
-            dumped = dump(
-                stage.tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration")
-            )
-            # The client decides how records are distributed over batches.
-            transcript += [line for line in dumped if "| offset:" in line]
-            for index in files_of(broker, topic, ".index", ".timeindex"):
-                if int(index.stem) < before:
-                    dump(stage.tools, index, options=("--index-sanity-check",))
-        transcripts.append(transcript)
-    compare(stage, transcripts)
+        until_cleaned_to(broker, topic, before)
+        transcript += wait_for(broker, topic, once)
+        dumped = dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration"))
+        # The client decides how records are distributed over batches.
+        transcript += [line for line in dumped if "| offset:" in line]
+        for index in files_of(broker, topic, ".index", ".timeindex"):
+            if int(index.stem) < before:
+                dump(tools, index, options=("--index-sanity-check",))
+    return transcript
 
 
-def test_tombstones_are_removed_after_delete_retention_ms(stage: Stage) -> None:
-    transcripts: list[Transcript] = []
-    for broker in stage.brokers:
-        topic = create(broker.bootstrap, "compacted-tombs", delete_retention_ms="0", **SETTINGS)
-        start: list[list[tuple[str, str | None]]] = [
-            [("gone", "1"), ("stays", "1")],
-            [("gone", None), ("stays", "2")],
-            [("other", "1")],
-        ]
-        send(broker, topic, start, TIME)
-        first = wait_for(broker, topic, lambda found: ("gone", "1", 0) not in found)
-        # The first run that finds a tombstone always keeps it. The next run may remove it.
-        send(broker, topic, [[("more", "1")], [("other", "2")]], TIME + 10_000)
-        second = wait_for(broker, topic, lambda found: all(key != "gone" for key, _, _ in found))
-        transcripts.append([first, second])
-        dump(stage.tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration"))
-    compare(stage, transcripts)
+@side_by_side
+def test_tombstones_are_removed_after_delete_retention_ms(broker: Broker, tools: Tools) -> Transcript:
+    topic = create(broker.bootstrap, "compacted-tombs", delete_retention_ms="0", **SETTINGS)
+    start: list[list[tuple[str, str | None]]] = [
+        [("gone", "1"), ("stays", "1")],
+        [("gone", None), ("stays", "2")],
+        [("other", "1")],
+    ]
+    send(broker, topic, start, TIME)
+    first = wait_for(broker, topic, lambda found: ("gone", "1", 0) not in found)
+    # The first run that finds a tombstone always keeps it. The next run may remove it.
+    send(broker, topic, [[("more", "1")], [("other", "2")]], TIME + 10_000)
+    second = wait_for(broker, topic, lambda found: all(key != "gone" for key, _, _ in found))
+    return [first, second]
+    dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration"))

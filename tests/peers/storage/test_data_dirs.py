@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient
 
 import strandline as sl
 from support.brokers import Broker, start_kafka, start_strandline
-from support.compare import Transcript, difference, present
+from support.compare import Transcript, difference
 from support.scans import CODECS, FIRST, OPEN, produce, transact
 from support.tools import Tools
 from support.topics import at, create, fill, wake_groups
@@ -102,7 +102,7 @@ class Kept:
 @pytest.fixture(scope="module")
 def kept(folder: Path, tools: Tools) -> Kept:
     """The data dir of a broker that was stopped, and a copy of what a kill would have left."""
-    kafka = present(lambda: start_kafka(folder / "data-dirs"))
+    kafka = start_kafka(folder / "data-dirs")
     killed = folder / "data-dirs" / "killed"
     try:
         topics = furnish(kafka)

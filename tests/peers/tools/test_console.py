@@ -8,12 +8,11 @@ from confluent_kafka import Consumer, TopicPartition
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools
 from support.topics import at, create, fill
 
 
 @side_by_side
-def test_records_groups_and_metrics(bootstrap: str, _tools: Tools) -> Transcript:
+def test_records_groups_and_metrics(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "console", 2)
     fill(bootstrap, topic, 20)
     fill(bootstrap, topic, 5, 1)

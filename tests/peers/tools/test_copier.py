@@ -2,11 +2,12 @@
 
 import re
 
-from support.compare import Stage, Transcript, compare, side_by_side
+from support.brokers import Broker
+from support.compare import Transcript, side_by_side
 from support.log_files import dump, files_of
 from support.tools import Tools
 from support.topics import create, fill
-from support.transactions import transactional, values
+from support.transactions import transactional, until_complete, values
 
 RECORDS = 600
 
@@ -26,31 +27,29 @@ def test_a_killed_copier_copies_each_record_once(bootstrap: str, tools: Tools) -
     for progress in (3, 6):
         tools.first_lines("transactional-copier", *arguments, count=progress)
     tools.java_alone("transactional-copier", *arguments).ok()
+    until_complete(bootstrap, "copier")
     copied = [value for _, value in values(bootstrap, target, "read_committed")[:-1]]
     return copied == [f"v{n}" for n in range(RECORDS)]
 
 
-def test_the_dump_tool_reads_markers_and_the_log_of_transactions(stage: Stage) -> None:
-    transcripts: list[Transcript] = []
-    for broker in stage.brokers:
-        topic = create(broker.bootstrap, "txn-dump")
-        producer = transactional(broker.bootstrap, "txn-dump")
-        for committed in (True, False):
-            producer.begin_transaction()
-            producer.produce(topic, "value", partition=0)
-            assert producer.flush(20) == 0
-            if committed:
-                producer.commit_transaction(30)
-            else:
-                producer.abort_transaction(30)
-        # The next one starts after the last marker was written.
-        transactional(broker.bootstrap, "txn-dump")
-        records = dump(stage.tools, *files_of(broker, topic, ".log"), options=("--print-data-log",))
-        markers = re.findall(r"endTxnMarker: (\w+)", "\n".join(records))
-        logs = [path for path in broker.data_dir.glob("__transaction_state-*/*.log") if path.stat().st_size]
-        states = dump(stage.tools, *logs, options=("--transaction-log-decoder",))
-        own = "\n".join(line for line in states if '"txn-dump"' in line)
-        transcripts.append([markers, re.findall(r'"transactionStatus":"(\w+)"', own)])
-    compare(stage, transcripts)
-    assert transcripts[0][0] == ["COMMIT", "ABORT"]
-    assert len(transcripts[0][1]) > 4
+@side_by_side
+def test_the_dump_tool_reads_markers_and_the_log_of_transactions(broker: Broker, tools: Tools) -> Transcript:
+    topic = create(broker.bootstrap, "txn-dump")
+    producer = transactional(broker.bootstrap, "txn-dump")
+    for committed in (True, False):
+        producer.begin_transaction()
+        producer.produce(topic, "value", partition=0)
+        assert producer.flush(20) == 0
+        if committed:
+            producer.commit_transaction(30)
+        else:
+            producer.abort_transaction(30)
+    # The next one starts after the last marker was written.
+    transactional(broker.bootstrap, "txn-dump")
+    records = dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log",))
+    markers = re.findall(r"endTxnMarker: (\w+)", "\n".join(records))
+    logs = [path for path in broker.data_dir.glob("__transaction_state-*/*.log") if path.stat().st_size]
+    states = dump(tools, *logs, options=("--transaction-log-decoder",))
+    own = "\n".join(line for line in states if '"txn-dump"' in line)
+    assert markers == ["COMMIT", "ABORT"]
+    return [markers, re.findall(r'"transactionStatus":"(\w+)"', own)]

@@ -9,8 +9,7 @@ from typing import Any
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from support.brokers import free_port, start_kafka, strandline_binary
-from support.compare import Transcript, present, side_by_side
-from support.tools import Tools
+from support.compare import Transcript, side_by_side
 from support.topics import at, create, fill, wake_groups
 
 
@@ -39,7 +38,7 @@ def until(bootstrap: str, code: str, *args: str) -> tuple[int, list[list[str]]]:
 
 
 @side_by_side
-def test_topics(bootstrap: str, _tools: Tools) -> Transcript:
+def test_topics(bootstrap: str) -> Transcript:
     topic, empty = create(bootstrap, "doctor-flights", 3), create(bootstrap, "doctor-empty", min_insync_replicas="2")
     fill(bootstrap, topic, 5)
     found = {name: examined(bootstrap, "--topic", name) for name in (topic, empty, "doctor-flihgts", "no/name")}
@@ -49,7 +48,7 @@ def test_topics(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_groups(bootstrap: str, _tools: Tools) -> Transcript:
+def test_groups(bootstrap: str) -> Transcript:
     wake_groups(bootstrap)
     topic = create(bootstrap, "doctor-groups", 2)
     fill(bootstrap, topic, 5)
@@ -70,7 +69,7 @@ def test_groups(bootstrap: str, _tools: Tools) -> Transcript:
 
 
 @side_by_side
-def test_an_open_transaction(bootstrap: str, _tools: Tools) -> Transcript:
+def test_an_open_transaction(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "doctor-open")
     producer = Producer({**at(bootstrap), "transactional.id": "doctor-billing", "linger.ms": 0})
     producer.init_transactions(30)
@@ -85,7 +84,7 @@ def test_an_open_transaction(bootstrap: str, _tools: Tools) -> Transcript:
 def test_an_advertised_address_that_this_host_cannot_reach(tmp_path: Path) -> None:
     """`tests/rust/doctor.rs` has the same test with our broker."""
     nowhere = f"127.0.0.1:{free_port()}"
-    broker = present(lambda: start_kafka(tmp_path, {"advertised.listeners": f"PLAINTEXT://{nowhere}"}))
+    broker = start_kafka(tmp_path, {"advertised.listeners": f"PLAINTEXT://{nowhere}"})
     try:
         code, found = examined(broker.bootstrap, "--group", "readers")
     finally:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from support.compare import Stage, Transcript, side_by_side
+from support.compare import Transcript, side_by_side
 from support.tools import Ran, Tools, result
 from support.topics import create, fill
 
@@ -330,18 +330,9 @@ def test_metadata_quorum_command(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-def test_our_api_versions_are_within_those_of_kafka(stage: Stage) -> None:
-    ranges: dict[str, dict[str, str]] = {}
-    for broker in stage.brokers:
-        ran = stage.tools.java("api-versions", "--bootstrap-server", broker.bootstrap).ok()
-        rows = re.findall(r"^\s*(\w+)\(\d+\): (.*?) \[usable", ran.out, re.MULTILINE)
-        assert rows, ran.out
-        ranges[broker.name] = dict(rows)
-        assert not re.search(r"UNSUPPORTED(?! )", "".join(ranges[broker.name].values()))
-    kafka, ours = ranges.get("Apache Kafka"), ranges.get("strandline")
-    if kafka is None or ours is None:
-        print(ranges)
-        return
-    other = {name: f"{versions}, and Apache Kafka {kafka.get(name)}" for name, versions in ours.items()}
-    wrong = [f"{name}: we say {other[name]}" for name in ours if ours[name] != kafka.get(name)]
-    assert not wrong, "\n".join(wrong)
+@side_by_side
+def test_api_versions_command(bootstrap: str, tools: Tools) -> Transcript:
+    ran = tools.java("api-versions", "--bootstrap-server", bootstrap).ok()
+    ranges = dict(re.findall(r"^\s*(\w+)\(\d+\): (.*?) \[usable", ran.out, re.MULTILINE))
+    assert ranges, ran.out
+    return ranges

@@ -1,0 +1,39 @@
+"""Stops a test without the marker `peer` when it starts a peer, also on a machine that has the peer."""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+#: The programs that `make test` must not need. `unshare` needs root or user namespaces.
+PROGRAMS = {
+    *("java", "javac", "keytool", "mvn", "kcat", "go", "franz-go", "chromium", "chromedriver"),
+    *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "unshare"),
+}
+#: A test that is skipped with these words in its reason does not fail in CI, because no installation would help.
+NOT_PERMITTED = "this user is not permitted"
+
+# Whether the running test may start peers is the last item.
+_allowed = [True]
+
+
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if event == "subprocess.Popen" and not _allowed[-1] and (name := Path(os.fsdecode(arguments[0])).name) in PROGRAMS:
+        pytest.fail(f"a test that starts {name} must have the marker `peer`")
+
+
+sys.addaudithook(_audit)
+
+
+@contextmanager
+def guard(*, is_peer: bool) -> Iterator[None]:
+    """Fail the start of any program in `PROGRAMS` during a block, unless `is_peer` is set."""
+    _allowed.append(is_peer)
+    try:
+        yield
+    finally:
+        _allowed.pop()
