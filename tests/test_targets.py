@@ -1,0 +1,97 @@
+"""Every test belongs to a target of the Makefile.
+
+Three rules hold this. The expressions of the targets select every test of every file. No marker `skipif` reads an
+environment variable. With `CI=true` any skipped test fails (`conftest.py`), which covers all other ways to skip.
+"""
+
+import ast
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support import ROOT
+
+TESTS = ROOT / "tests"
+# The markers that each target selects.
+TARGETS = {"test": "not peer and not long", "test-peers": "peer and not long", "soak": "long or soak"}
+
+
+def files() -> list[Path]:
+    """Return the test files, except those that the scripts of the wheels run."""
+    return [path for path in TESTS.rglob("test_*.py") if not path.is_relative_to(TESTS / "wheels")]
+
+
+def pytest_in(folder: Path, *args: str, **variables: str) -> str:
+    """Run pytest in a folder, and return its output."""
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *args]
+    environment = {**os.environ, "CARGO_TARGET_DIR": str(folder / "target"), **variables}
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False).stdout
+
+
+def test_the_targets_select_every_test_of_every_file() -> None:
+    selection = " or ".join(f"({markers})" for markers in TARGETS.values())
+    output = pytest_in(ROOT, "tests", "--collect-only", "-m", selection)
+    assert re.search(r"^\d+ tests collected in ", output, re.MULTILINE), output[-3000:]
+    assert {ROOT / name for name in re.findall(r"^(tests/\S+\.py)::", output, re.MULTILINE)} == set(files())
+
+
+def test_the_scripts_of_the_wheels_run_each_of_their_test_files() -> None:
+    scripts = "".join(path.read_text() for path in (TESTS / "wheels").glob("*.sh"))
+    assert [path.name for path in (TESTS / "wheels").rglob("test_*.py") if path.name not in scripts] == []
+
+
+def test_no_environment_variable_switches_a_test_off() -> None:
+    found = [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for path in [*files(), *(TESTS / "support").glob("*.py")]
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Call) and re.search(r"\bmark\.skip(if)?$", ast.unparse(node.func))
+        if re.search(r"environ|getenv|IS_SOAK|TIMES", ast.unparse(node))
+    ]
+    assert found == [], "select these tests with the markers `peer` and `long` instead"
+
+
+EXAMPLES = """
+import subprocess, pytest
+from support.brokers import Missing
+
+def test_starts_a_peer_without_the_marker():
+    subprocess.run(["/nowhere/java"])
+
+def test_lacks_a_peer_without_the_marker():
+    raise Missing("no kcat here")
+
+@pytest.mark.peer
+def test_starts_a_peer():
+    with pytest.raises(FileNotFoundError):
+        subprocess.run(["/nowhere/java"])
+
+@pytest.mark.peer
+def test_lacks_a_peer():
+    raise Missing("no kcat here")
+
+@pytest.mark.skipif(True, reason="switched off")
+def test_is_switched_off():
+    pass
+"""
+
+
+@pytest.mark.parametrize("ci", ["", "true"])
+def test_a_peer_needs_the_marker_and_ci_skips_nothing(tmp_path: Path, ci: str) -> None:
+    shutil.copy(TESTS / "conftest.py", tmp_path)
+    (tmp_path / "test_examples.py").write_text(EXAMPLES)
+    output = pytest_in(tmp_path, "-vv", "-o", "markers=peer", "-o", f"pythonpath={TESTS}", CI=ci)
+    is_strict = ci and sys.platform == "linux"
+    assert dict(re.findall(r"^test_examples\.py::test_(\w+) ([A-Z]+)", output, re.MULTILINE)) == {
+        "starts_a_peer_without_the_marker": "FAILED",
+        "lacks_a_peer_without_the_marker": "FAILED",
+        "starts_a_peer": "PASSED",
+        "lacks_a_peer": "FAILED" if is_strict else "SKIPPED",
+        "is_switched_off": "ERROR" if is_strict else "SKIPPED",
+    }, output
+    assert "a test that starts java must have the marker `peer`" in output
