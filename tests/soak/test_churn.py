@@ -1,6 +1,6 @@
 """Topics, groups, producers and transactional ids come and go: the memory and the open files of the brokers level off.
 
-`STRANDLINE_CHURN_MINUTES` (30) is the duration.
+`STRANDLINE_CHURN_MINUTES` (30) sets the number of rounds: those that fit into this time on a fast machine.
 """
 
 import os
@@ -33,7 +33,7 @@ SETTINGS = {
     "metadata.log.max.record.bytes.between.snapshots": 100_000,
 }
 
-pytestmark = pytest.mark.timeout(SECONDS + 300)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(4 * SECONDS + 300)]
 
 
 def usage(pid: int) -> tuple[int, int]:
@@ -62,9 +62,9 @@ def test_memory_and_open_files_level_off(tmp_path: Path, monkeypatch: pytest.Mon
         cluster.create_topic("lasting", replication_factor=3, retention_ms=30_000)
         samples: list[list[tuple[int, int]]] = []
         begun, pause = time.monotonic(), threading.Event()
-        while (passed := time.monotonic() - begun) < SECONDS:
-            pause.wait(len(samples) / RATE - passed)
-            one_round(cluster, f"round-{len(samples)}")
+        for number in range(int(SECONDS * RATE)):
+            pause.wait(begun + number / RATE - time.monotonic())
+            one_round(cluster, f"round-{number}")
             samples.append([usage(broker.pid) for broker in cluster.brokers])
     third = len(samples) // 3
     assert third >= 100, f"only {len(samples)} rounds"

@@ -1,6 +1,7 @@
 """A rolling upgrade from the last release under load, with groups, queues and transactions.
 
-`STRANDLINE_RELEASED_BIN` is the program of that release, which `make soak` builds.
+`STRANDLINE_RELEASED_BIN` is the program of that release, which `make test-peers` and `make soak` build. In `make soak`
+the first node also goes back once, and each mix of releases loses its controller.
 """
 
 import os
@@ -14,11 +15,17 @@ import pytest
 
 import strandline as sl
 from support import chaos
+from support.brokers import Missing
 from support.nodes import Nodes, Ours
+from support.soak import IS_SOAK
 from support.traffic import LOAD, traffic
 from support.waiting import until
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.peer, pytest.mark.soak]
+
+# Each step is a node, whether it runs the new release afterwards, and whether the active controller is killed then.
+SHORT = [(0, True, False), (1, True, True), (2, True, False)]
+LONG = [(0, True, True), (0, False, True), (0, True, True), (1, True, True), (2, True, True)]
 
 
 class Released(Ours):
@@ -28,7 +35,11 @@ class Released(Ours):
 
     def program(self) -> str:
         """Return the program that it runs next."""
-        return super().program() if self.is_upgraded else os.environ["STRANDLINE_RELEASED_BIN"]
+        if self.is_upgraded:
+            return super().program()
+        if not (released := os.environ.get("STRANDLINE_RELEASED_BIN")):
+            raise Missing("STRANDLINE_RELEASED_BIN is not set: `make test-peers` builds the last release")
+        return released
 
 
 @contextmanager
@@ -68,15 +79,15 @@ def test_an_upgrade_node_by_node_loses_nothing_and_causes_no_client_errors(tmp_p
         chaos.create(nodes)
         with working(nodes) as (jobs, messages):
             with traffic(nodes, tmp_path, dice, copies=True, rate=300) as going:
-                # The first node goes back once. Each mix of releases also loses nodes, and with them its controller.
-                for number, is_upgraded in [(0, True), (0, False), (0, True), (1, True), (2, True)]:
+                for number, is_upgraded, kills in LONG if IS_SOAK else SHORT:
                     node = nodes.all[number]
                     node.stop()
                     node.is_upgraded = is_upgraded
                     going.until_more(300)
                     nodes.start(node)
-                    going.until(lambda: chaos.are_in_sync(nodes), f"all are in sync after {number} was restarted")
-                    chaos.play(nodes, going, {"kill": chaos.killed}, 1, dice, [chaos.active_controller(nodes)])
+                    going.until(f"all are in sync after {number} was restarted", lambda: chaos.are_in_sync(nodes))
+                    if kills:
+                        chaos.play(nodes, going, {"kill": chaos.killed}, 1, dice, [chaos.active_controller(nodes)])
             expected = {
                 (part, at) for (topic, part), found in going.reader.found.items() if topic == LOAD for at in found
             }

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import re
+import selectors
 import shutil
 import signal
 import socket
@@ -139,7 +140,7 @@ class Broker:
         """The port that it listens on."""
         return int(self.bootstrap.rpartition(":")[2])
 
-    def stop(self, seconds: float = 30) -> int:
+    def stop(self, seconds: float = 60) -> int:
         """Stop it with SIGTERM, and return its exit code."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
@@ -166,7 +167,7 @@ def start_kafka(
     settings: dict[str, str] | None = None,
     *,
     jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM),
-    seconds: float = 60,
+    seconds: float = 200,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
     """Start Apache Kafka with a data dir in `folder`, which is formatted if it is new.
@@ -222,7 +223,7 @@ def start_strandline(
     settings: dict[str, str] | None = None,
     *,
     data_dir: Path | None = None,
-    seconds: float = 30,
+    seconds: float = 60,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
     """Start our broker on `data_dir` (or one in `folder`), and wait until it is ready.
@@ -255,15 +256,11 @@ def read_line(process: subprocess.Popen[bytes], seconds: float) -> bytes:
     """Return the first line of a process's output, or its beginning on timeout."""
     assert process.stdout is not None
     descriptor, line = process.stdout.fileno(), b""
-    os.set_blocking(descriptor, False)
     deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline and not line.endswith(b"\n"):
-        try:
-            piece = os.read(descriptor, 4096)
-        except BlockingIOError:
-            time.sleep(0.001)
-            continue
-        if not piece:
-            break
-        line += piece
+    with selectors.DefaultSelector() as selector:
+        selector.register(descriptor, selectors.EVENT_READ)
+        while not line.endswith(b"\n") and selector.select(deadline - time.monotonic()):
+            if not (piece := os.read(descriptor, 4096)):
+                break
+            line += piece
     return line

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 from selenium import webdriver
-from selenium.common.exceptions import StaleElementReferenceException, TimeoutException
+from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
-from selenium.webdriver.support.wait import WebDriverWait
+
+from .polling import settled
 
 
 def start_browser() -> webdriver.Chrome:
@@ -46,14 +47,10 @@ class Page:
 
     def until(self, what: str, condition: Callable[[], Any]) -> Any:
         """Wait until the condition returns something true, and return that."""
-
-        def met(_browser: webdriver.Chrome) -> Any:
-            return condition()
-
         try:
-            return WebDriverWait(self.browser, 60, poll_frequency=0.05).until(met)
-        except TimeoutException:
-            pytest.fail(f"{what} is not in the page:\n{self.text()}")
+            return settled(f"{what} is in the page", condition, bool)
+        except AssertionError as error:
+            pytest.fail(f"{error}:\n{self.text()}")
 
     def text(self) -> str:
         text: str = self.browser.execute_script("return document.body.innerText")

@@ -1,8 +1,8 @@
 """Random faults during traffic whose clients must not get an error, and a check of all logs afterwards.
 
-The cluster is ours or Apache Kafka's: ours must survive the same faults. `STRANDLINE_CHAOS_ROUNDS` is the number of
-faults, and `STRANDLINE_CHAOS_SEED` selects them. Each round reports the longest time in which a partition acknowledged
-nothing.
+The cluster is ours or Apache Kafka's: ours must survive the same faults. Each fault happens once, and `make soak`
+repeats them. `STRANDLINE_CHAOS_SEED` selects their order and their brokers. After each fault, the longest time in which
+a partition acknowledged nothing is printed.
 """
 
 import json
@@ -24,7 +24,9 @@ import strandline as sl
 from .brokers import strandline_binary
 from .load import PARTITIONS, PATIENCE, assert_same, read_all
 from .nodes import Kafka, Node, Nodes, Ours
+from .soak import TIMES
 from .traffic import TOPICS, Traffic
+from .waiting import until
 
 SEED = int(os.environ.get("STRANDLINE_CHAOS_SEED", "20"))
 # The session timeout of brokers and of the quorum, in seconds.
@@ -41,17 +43,14 @@ SETTINGS = {
 
 Fault = Callable[[Nodes, Node, Traffic], AbstractContextManager[None]]
 
-# Tests that take too long for CI.
-by_hand = pytest.mark.skipif("STRANDLINE_CHAOS_ROUNDS" not in os.environ, reason="by hand: STRANDLINE_CHAOS_ROUNDS=3")
-# The clusters that a test runs against: in CI only ours.
-ours = pytest.mark.parametrize(
-    "kind", [pytest.param(Ours, id="strandline"), pytest.param(Kafka, id="kafka", marks=by_hand)]
-)
+# The clusters that a test runs against. Apache Kafka's shows that the test demands no more than Apache Kafka does.
+OURS = pytest.param(Ours, id="strandline", marks=pytest.mark.soak)
+KAFKA = pytest.param(Kafka, id="kafka", marks=[pytest.mark.peer, pytest.mark.long])
 
 
-def rounds(few: int) -> int:
-    """Return the number of faults: from the environment, or `few`."""
-    return int(os.environ.get("STRANDLINE_CHAOS_ROUNDS", few))
+def rounds(kind: type[Node]) -> int:
+    """Return how often each fault happens. Apache Kafka restarts slowly, so it always gets one round."""
+    return 1 if kind is Kafka else TIMES
 
 
 @contextmanager
@@ -92,7 +91,7 @@ def frozen(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
 def active_controller(nodes: Nodes) -> Node:
     """Return the active controller."""
     command = [str(strandline_binary()), "cluster", "status", "--json", "-b", nodes.bootstrap]
-    status = json.loads(subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout)
+    status = json.loads(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
     return next(node for node in nodes.all if node.number == int(status["controller"]))
 
 
@@ -118,7 +117,7 @@ def admin(bootstrap: str) -> AdminClient:
 def seen_by(node: Node) -> dict[str, TopicMetadata] | None:
     """Return the topics according to one broker, if it has all of them."""
     try:
-        metadata = admin(node.place.address).list_topics(timeout=2)
+        metadata = admin(node.place.address).list_topics(timeout=5)
     except KafkaException:
         return None
     found = {topic: metadata.topics[topic] for topic in TOPICS if topic in metadata.topics}
@@ -142,8 +141,7 @@ def is_without(seer: Node, node: Node) -> bool:
 def until_without(nodes: Nodes, node: Node, traffic: Traffic) -> None:
     """Wait until all other brokers have replaced a broker."""
     others = [other for other in nodes.all if other is not node]
-    gone = lambda: all(is_without(other, node) for other in others)  # noqa: E731
-    traffic.until(gone, f"the others go on without {node.number}")
+    traffic.until(f"the others go on without {node.number}", lambda: all(is_without(other, node) for other in others))
 
 
 def are_in_sync(nodes: Nodes) -> bool:
@@ -153,10 +151,7 @@ def are_in_sync(nodes: Nodes) -> bool:
 
 def until_in_sync(nodes: Nodes) -> None:
     """Wait until all replicas are in sync."""
-    deadline = time.monotonic() + PATIENCE
-    while not are_in_sync(nodes):
-        assert time.monotonic() < deadline, f"it does not heal: {[seen_by(node) for node in nodes.all]}"
-        time.sleep(0.02)
+    until("all replicas are in sync", lambda: are_in_sync(nodes))
 
 
 def are_led_as_preferred(nodes: Nodes) -> bool:
@@ -191,7 +186,7 @@ def roll(nodes: Nodes, traffic: Traffic, count: int) -> None:
             node.stop()
             traffic.until_more(1000)
             nodes.start(node)
-            traffic.until(lambda: are_in_sync(nodes), f"all are in sync after {node.number} was restarted")
+            traffic.until(f"all are in sync after {node.number} was restarted", lambda: are_in_sync(nodes))
             traffic.until_read()
             print(f"restarted broker {node.number}: felt for {traffic.load.gap:.2f} s", flush=True)
     assert traffic.reader.read_again == 0
@@ -212,12 +207,12 @@ def play(
         if not deck:
             deck = dice.sample(sorted(faults), len(faults))
         node, how = dice.choice(victims or nodes.all), deck.pop()
-        traffic.until(lambda: are_led_as_preferred(nodes), "preferred leaders lead")
+        traffic.until("preferred leaders lead", lambda: are_led_as_preferred(nodes))
         traffic.load.begin_gaps()
         print(f"{time.strftime('%H:%M:%S')} {how}, broker {node.number}; {traffic.progress()}", flush=True)
         with faults[how](nodes, node, traffic):
             traffic.until_more(1000)
-        traffic.until(lambda: are_in_sync(nodes), f"all are in sync after {how}")
+        traffic.until(f"all are in sync after {how}", lambda: are_in_sync(nodes))
         traffic.until_more(500)
         traffic.until_read()
         print(f"{how}, broker {node.number}: felt for {traffic.load.gap:.2f} s", flush=True)

@@ -8,14 +8,14 @@ their transaction is open, as if their program had been killed.
 import queue
 import random
 import threading
-import time
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from .load import PARTITIONS, PATIENCE
+from .polling import until_accepted
+from .waiting import until
 
 COPY = "copy"
 # Out of a hundred transactions, the number that is aborted, and the number whose producer is replaced.
@@ -153,36 +153,35 @@ class Copier:
         self._rewind()
         return successor
 
-    def _until_done(self, step: Callable[[], Any]) -> Any:
+    def _until_done(self, step: Callable[[], object]) -> None:
         """Repeat a step of a transaction as long as its error says that this helps."""
-        deadline = time.monotonic() + PATIENCE
-        while True:
+
+        def is_done() -> bool:
             try:
-                return step()
+                step()
             except KafkaException as error:
-                if not error.args[0].retriable() or time.monotonic() > deadline:
+                if not error.args[0].retriable():
                     raise
+                return False
+            return True
+
+        until("a step of a transaction is done", is_done)
 
     def _rewind(self) -> None:
         """Continue at the committed offsets."""
         assigned = self.consumer.assignment()
         self.is_reassigned = False
-        deadline = time.monotonic() + PATIENCE
-        while assigned:
-            try:
-                self.consumer.assign(self.consumer.committed(assigned, timeout=10))
-                return
-            except KafkaException as error:
-                # librdkafka returns the errors of a coordinator that has moved.
-                if time.monotonic() > deadline:
-                    raise AssertionError(f"the committed offsets are not available: {error}") from error
+        if assigned:
+            # librdkafka returns the errors of a coordinator that has moved.
+            until_accepted(
+                "the committed offsets are available",
+                lambda: self.consumer.assign(self.consumer.committed(assigned, timeout=10)),
+                KafkaException,
+            )
 
-    def end(self, expected: set[Source], patience: float) -> None:
+    def end(self, expected: set[Source]) -> None:
         """Wait until each of these input records is copied."""
-        deadline = time.monotonic() + patience
-        while self.results.count < len(expected) and not (self.failed or self.results.failed):
-            assert time.monotonic() < deadline, f"{self.progress()} of {len(expected)} within {patience} s"
-            time.sleep(0.01)
+        until("all is copied", lambda: self.results.count >= len(expected) or self.failed or self.results.failed)
         self.kill()
         assert not self.failed + self.results.failed, (self.failed + self.results.failed)[:3]
         found = set(self.results.found)

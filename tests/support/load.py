@@ -98,8 +98,8 @@ class Load:
 class Reader:
     """A member of a group that reads all records during the test.
 
-    It must get each record once and in order. After a new assignment it may begin before the last record that it has
-    read, but not before an offset that it knows to be committed.
+    It must stay a member, and get each record once and in order. After a new assignment it may begin before the
+    last record that it has read, but not before an offset that it knows to be committed.
     """
 
     def __init__(self, bootstrap: str, topics: Sequence[str], **settings: object) -> None:
@@ -125,12 +125,15 @@ class Reader:
                 **settings,
             }
         )
-        self.consumer.subscribe(list(topics), on_assign=self._on_assign)
+        self.consumer.subscribe(list(topics), on_assign=self._on_assign, on_lost=self._on_lost)
         self.thread = threading.Thread(target=self._read, daemon=True)
         self.thread.start()
 
     def _on_assign(self, _: object, assigned: list[confluent_kafka.TopicPartition]) -> None:
         self.reassigned.update((partition.topic, partition.partition) for partition in assigned)
+
+    def _on_lost(self, _: object, __: object) -> None:
+        self.failed.append("the group has removed the reader")
 
     def _on_commit(self, error: object, committed: list[confluent_kafka.TopicPartition]) -> None:
         for partition in committed if error is None else []:
@@ -166,10 +169,10 @@ class Reader:
         places = self.consumer.position(self.consumer.assignment())
         return ", ".join(f"{at.topic}-{at.partition} at {at.offset}" for at in places) or "it has no partitions"
 
-    def end(self, acknowledged: dict[str, Acknowledged], patience: float) -> None:
+    def end(self, acknowledged: dict[str, Acknowledged]) -> None:
         """Wait until it has read all acknowledged records, and nothing else."""
         self.wanted = sum(len(partition) for topic in acknowledged.values() for partition in topic)
-        self.thread.join(patience)
+        self.thread.join(PATIENCE)
         assert not self.failed, self.failed[:3]
         assert not self.thread.is_alive(), f"the reader did not come to the end: {self.count} of {self.wanted}"
         self.consumer.close()
@@ -225,10 +228,10 @@ def read_all(bootstrap: str, topic: str) -> list[list[tuple[int, int]]]:
     consumer.assign(partitions)
     found: list[list[tuple[int, int]]] = [[] for _ in partitions]
     ended = 0
-    deadline = time.monotonic() + PATIENCE
     while ended < PARTITIONS:
-        assert time.monotonic() < deadline, "the reader did not come to the end"
-        for message in consumer.consume(1000, timeout=1):
+        first = consumer.poll(PATIENCE)
+        assert first is not None, "the reader did not reach the end"
+        for message in [first, *consumer.consume(1000, timeout=0)]:
             if message.error() is None:
                 found[message.partition()].append((message.offset(), number_of(message)))
             else:

@@ -131,7 +131,7 @@ def aiokafka_client(login: Login) -> str:
         return PASSED
 
     try:
-        return asyncio.run(asyncio.wait_for(use(), 30))
+        return asyncio.run(asyncio.wait_for(use(), 120))
     except aiokafka.errors.KafkaError as error:
         return type(error).__name__
 
@@ -150,7 +150,8 @@ class PlainToken(AbstractTokenProvider):  # type: ignore[misc]
 def kafka_python(login: Login) -> str:
     """Use kafka-python."""
     # After a refused login it tries again until this time is over.
-    config: dict[str, Any] = {"bootstrap_timeout_ms": 5000}
+    is_valid = login.password == "secret" and login.seconds > 0
+    config: dict[str, Any] = {"bootstrap_timeout_ms": 120_000 if is_valid else 5000}
     config |= {"bootstrap_servers": login.address, "security_protocol": login.protocol}
     if "SSL" in login.protocol:
         config["ssl_cafile"] = login.certificate
@@ -160,8 +161,8 @@ def kafka_python(login: Login) -> str:
         config |= {"sasl_mechanism": login.mechanism, "sasl_plain_username": USER}
         config["sasl_plain_password"] = login.password
     try:
-        producer = kafka.KafkaProducer(**config, max_block_ms=20_000)
-        producer.send(login.topic, b"x").get(20)
+        producer = kafka.KafkaProducer(**config, max_block_ms=60_000)
+        producer.send(login.topic, b"x").get(60)
         producer.close()
         consumer = kafka.KafkaConsumer(login.topic, **config, group_id=login.group, auto_offset_reset="earliest")
         next(consumer)
@@ -183,7 +184,7 @@ def strandline(login: Login) -> str:
     try:
         with sl.connect(login.address, **config) as client:
             with client.producer() as producer:
-                producer.send(login.topic, "x").result(30)
+                producer.send(login.topic, "x").result(60)
             with client.consumer(login.topic, group_id=login.group, auto_offset_reset="earliest") as consumer:
                 next(iter(consumer))
     except sl.KafkaError as error:

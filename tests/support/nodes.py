@@ -3,7 +3,6 @@
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,10 +21,12 @@ from .brokers import (
     tail,
     wait_for_port,
 )
+from .waiting import until
 
 COUNT = 3
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
-PATIENCE = 60.0
+# Only a hang takes this many seconds, also while three JVMs start on a busy machine.
+PATIENCE = 200.0
 
 
 @dataclass(frozen=True)
@@ -206,11 +207,8 @@ class Kafka(Node):
         """Wait until it listens, and until the cluster counts it as a member."""
         assert self.process is not None
         wait_for_port(self.place.port, self.process, PATIENCE, self.log, host=self.place.host)
-        deadline = time.monotonic() + PATIENCE
-        while self.number not in alive(among):
-            if time.monotonic() > deadline or self.process.poll() is not None:
-                raise RuntimeError(f"broker {self.number} is not in its cluster:\n{tail(self.log)}")
-            time.sleep(0.05)
+        until(f"broker {self.number} is in its cluster", lambda: self.has_ended() or self.number in alive(among))
+        assert not self.has_ended(), tail(self.log)
 
 
 def alive(bootstrap: str) -> set[int]:

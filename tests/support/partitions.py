@@ -65,7 +65,7 @@ def faults(network: Network, dice: random.Random) -> dict[str, Fault]:
             )
 
         with network.cut(both_ways(node.number, other)):
-            traffic.until(settled, f"{node.number} and {other} do not wait for each other")
+            traffic.until(f"{node.number} and {other} do not wait for each other", settled)
             yield
 
     return {"minority": minority, "unplugged": unplugged, "deaf": deaf, "mute": mute, "pair": pair}

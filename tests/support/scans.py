@@ -5,6 +5,7 @@ from confluent_kafka import Producer
 from strandline import Scan
 
 from .topics import at
+from .transactions import until_complete
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 FIRST = 1_600_000_000_000
@@ -42,7 +43,7 @@ def produce(bootstrap: str, topic: str, codec: str, count: int, partitions: int 
     for n in range(count):
         key, value, headers = kinds(n)
         producer.produce(topic, value, key, partition=n % partitions, timestamp=FIRST + 1000 * n, headers=headers)
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
 
 
 def transact(bootstrap: str, topic: str) -> None:
@@ -52,19 +53,20 @@ def transact(bootstrap: str, topic: str) -> None:
         # The broker must not abort the open one while the tests run.
         ids = {"transactional.id": f"{topic}-{end}", "transaction.timeout.ms": 900_000}
         producer = Producer({**at(bootstrap), **ids})
-        producer.init_transactions(30)
+        producer.init_transactions(60)
         producer.begin_transaction()
         for n in range(3):
             producer.produce(topic, f"{end} {n}".encode(), timestamp=FIRST + turn)
-        assert producer.flush(30) == 0
+        assert producer.flush(60) == 0
         plain.produce(topic, f"plain {turn}".encode(), timestamp=FIRST + turn)
-        assert plain.flush(30) == 0
+        assert plain.flush(60) == 0
         if end == "commit":
-            producer.commit_transaction(30)
+            producer.commit_transaction(60)
         elif end == "abort":
-            producer.abort_transaction(30)
+            producer.abort_transaction(60)
         else:
             OPEN.append(producer)
+        until_complete(bootstrap, f"{topic}-{end}")
 
 
 # Producers with open transactions. They must not be garbage collected, because that would end the transactions.

@@ -6,12 +6,12 @@ import shutil
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from .brokers import Missing
+from .brokers import Missing, tail
+from .waiting import until
 
 #: Installed by `make test-peers`.
 WEED = Path(sys.prefix) / ".seaweedfs" / "bin" / "weed"
@@ -81,19 +81,20 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
     with log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as server:
         try:
             create = [weed, "shell", f"-master=127.0.0.1:{master}", f"-filer=127.0.0.1:{filer}"]
-            deadline = time.monotonic() + 40
             commands = [
                 "s3tables.bucket -create -name warehouse -account admin",
                 f"s3.configure -user two -access_key {SECOND_KEY} -secret_key {SECOND_KEY * 2} -actions Admin -apply",
                 "s3.bucket.create -name bucket",
                 "s3.bucket.list\n",
             ]
-            while True:
+
+            def has_bucket() -> bool:
+                assert server.poll() is None, tail(folder / "log.txt")
                 text = "\n".join(commands)
-                done = subprocess.run(create, input=text, capture_output=True, text=True, timeout=30, check=False)
-                if "  bucket" in done.stdout and is_open(s3):
-                    break
-                assert time.monotonic() < deadline, (folder / "log.txt").read_text()[-2000:]
+                done = subprocess.run(create, input=text, capture_output=True, text=True, timeout=120, check=False)
+                return "  bucket" in done.stdout and is_open(s3)
+
+            until("SeaweedFS has its bucket", has_bucket)
             yield Seaweed(f"http://127.0.0.1:{s3}", f"http://127.0.0.1:{catalog}")
         finally:
             # A clean stop takes ten seconds, and its data is deleted anyway.

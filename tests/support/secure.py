@@ -181,7 +181,7 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
     serve = [*java_command("kafka.Kafka", jvm=jvm, log=log)] if is_kafka else [binary, "serve"]
     with (log.with_suffix(".out") if is_kafka else log).open("ab") as output:
         process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder, env=environment)
-    wait_for_port(ports["PLAINTEXT"], process, 60, log, host="localhost")
+    wait_for_port(ports["PLAINTEXT"], process, 200, log, host="localhost")
     name = "Apache Kafka" if is_kafka else "strandline"
     return SecureBroker(Broker(name, f"localhost:{ports['PLAINTEXT']}", data_dir, log, process), keys, ports)
 

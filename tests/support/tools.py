@@ -5,6 +5,8 @@ import re
 import shutil
 import subprocess
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -144,7 +146,7 @@ class Tools:
                 self._host = JavaHost(self._folder, classes)
         return self._host.run(MAINS.get(tool, tool), args, stdin)
 
-    def java_alone(self, tool: str, *args: str, stdin: str = "", seconds: float = 60) -> Ran:
+    def java_alone(self, tool: str, *args: str, stdin: str = "", seconds: float = 200) -> Ran:
         """Run one of Kafka's tools in its own JVM, because it calls `System.exit`."""
         return self._run([*java_command(MAINS[tool]), *args], stdin.encode(), seconds)
 
@@ -158,20 +160,18 @@ class Tools:
                 self._classes = compiled(self._folder)
             return self._classes
 
-    def first_lines(self, tool: str, *args: str, count: int, seconds: float = 60) -> list[str]:
-        """Return the first lines of one of Kafka's tools that never ends, and kill it."""
+    @contextmanager
+    def running(self, tool: str, *args: str) -> Iterator[Iterator[str]]:
+        """Run one of Kafka's tools in its own JVM during a block, and kill it. Yield the lines of its output."""
         command = [*java_command(MAINS[tool]), *args]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
             assert process.stdout is not None
-            late = threading.Timer(seconds, process.kill)
-            late.start()
             try:
-                return [line.rstrip("\n") for line, _ in zip(process.stdout, range(count), strict=False)]
+                yield (line.rstrip("\n") for line in process.stdout)
             finally:
-                late.cancel()
                 process.kill()
 
-    def kcat(self, *args: str, stdin: bytes = b"", seconds: float = 60) -> Ran:
+    def kcat(self, *args: str, stdin: bytes = b"", seconds: float = 200) -> Ran:
         """Run kcat."""
         if shutil.which("kcat") is None:
             raise Missing("no kcat here (Debian: apt-get install kcat)")

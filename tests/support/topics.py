@@ -1,10 +1,13 @@
 """Topics and records that a scenario needs when it begins."""
 
-import time
+import uuid
 from typing import Any
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+
+from .polling import until_accepted
+from .tools import Tools, result
 
 
 def at(bootstrap: str) -> dict[str, Any]:
@@ -17,7 +20,7 @@ def create(bootstrap: str, name: str, partitions: int = 1, *, replicas: int = 1,
     admin = AdminClient(at(bootstrap))
     settings = {key.replace("_", "."): value for key, value in config.items()}
     for future in admin.create_topics([NewTopic(name, partitions, replicas, config=settings)]).values():
-        future.result(30)
+        future.result(60)
     # Apache Kafka answers before the brokers know that they lead the partitions of the new topic.
     wait_for_leaders(admin, [TopicPartition(name, index) for index in range(partitions)])
     return name
@@ -25,39 +28,43 @@ def create(bootstrap: str, name: str, partitions: int = 1, *, replicas: int = 1,
 
 def wait_for_leaders(admin: AdminClient, partitions: list[TopicPartition]) -> None:
     """Wait until a leader returns the end offset of each of these partitions."""
-    deadline = time.monotonic() + 30
-    while True:
-        futures = admin.list_offsets({partition: OffsetSpec.latest() for partition in partitions}, request_timeout=20)
-        try:
-            for future in futures.values():
-                future.result(30)
-            return
-        except KafkaException:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.02)
+
+    def list_offsets() -> None:
+        for future in admin.list_offsets({partition: OffsetSpec.latest() for partition in partitions}).values():
+            future.result(60)
+
+    until_accepted("the partitions have leaders", list_offsets, KafkaException)
+
+
+def until_applied(bootstrap: str) -> None:
+    """Wait until a single broker has applied all earlier changes of the metadata.
+
+    Apache Kafka responds when a change is committed, and applies it a moment later. It applies changes in their order,
+    so a new topic has a leader only after all earlier changes.
+    """
+    create(bootstrap, f"applied-{uuid.uuid4()}")
 
 
 def fill(bootstrap: str, topic: str, count: int, partition: int = 0, first_timestamp: int = 1_600_000_000_000) -> None:
-    """Produce records `k0`/`v0`, `k1`/`v1` ..., with timestamps a second apart, each in its own batch."""
+    """Produce records `k0`/`v0`, `k1`/`v1` ..., with timestamps a second apart."""
     producer = Producer({**at(bootstrap), "linger.ms": 5})
     for n in range(count):
         timestamp = first_timestamp + 1000 * n
         producer.produce(topic, key=f"k{n}", value=f"v{n}", partition=partition, timestamp=timestamp)
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
 
 
 def wake_groups(bootstrap: str) -> None:
     """Let the broker create `__consumer_offsets`."""
     consumer = Consumer({**at(bootstrap), "group.id": "nobody"})
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            consumer.committed([TopicPartition("nothing", 0)], timeout=20)
-            break
-        except KafkaException:
-            # The partition exists, and its coordinator is still loading it.
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
+    partition = TopicPartition("nothing", 0)
+    until_accepted("the coordinator is loaded", lambda: consumer.committed([partition], timeout=60), KafkaException)
     consumer.close()
+
+
+def applied(bootstrap: str, tools: Tools, tool: str, *args: str) -> tuple[int, list[str]]:
+    """Return the result of one of Kafka's tools, after the broker has applied any change that the tool has made."""
+    ran = tools.java(tool, "--bootstrap-server", bootstrap, *args)
+    if ran.code == 0 and {"--create", "--alter", "--delete"}.intersection(args):
+        until_applied(bootstrap)
+    return result(ran)

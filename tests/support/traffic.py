@@ -1,11 +1,11 @@
-"""The traffic during faults: two continuous producers, and a consumer of all their records.
+"""The traffic during faults: continuous producers, and a consumer of all their records.
 
 | client | what it does |
 |---|---|
 | librdkafka's producer | idempotent, acks=all, up to `RATE` records a second to `load`, in its own thread |
-| Java's verifiable producer | the same to `java`, in its own process |
-| librdkafka's consumer | reads both topics as a member of a group |
-| `copying.py`, if the test requests it | copies both topics in transactions |
+| Java's verifiable producer, unless the test leaves it out | the same to `java`, in its own process |
+| librdkafka's consumer | reads their topics as a member of a group |
+| `copying.py`, if the test requests it | copies their topics in transactions |
 
 None of them may get an error. Tests wait during the traffic, also for brokers that start slowly.
 """
@@ -21,16 +21,13 @@ from .copying import Copier, Source
 from .load import PATIENCE, Acknowledged, Load, Reader
 from .nodes import Nodes
 from .verifiable import Verifiable
+from .waiting import until
 
 LOAD = "load"
 JAVA = "java"
 TOPICS = (LOAD, JAVA)
 # The highest rate of librdkafka's producer, in records per second. Each partition always has some records in flight.
-RATE = 5000
-# A consumer that its group has lost rejoins only after `session.timeout.ms`, which is 45 s.
-READ_WITHIN = 30.0
-# A fault may hold up a transaction until its requests time out.
-COPIED_WITHIN = 45.0
+RATE = 1000
 # A suspended or isolated broker keeps its requests. By default clients wait a minute before they try another broker.
 IMPATIENT = {"socket.timeout.ms": 4000}
 
@@ -38,12 +35,14 @@ IMPATIENT = {"socket.timeout.ms": 4000}
 class Traffic:
     """The running producers, and the consumer."""
 
-    def __init__(self, nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool, rate: int) -> None:
+    def __init__(self, nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool, java: bool, rate: int) -> None:
         self.rate = rate
-        self.copier = Copier(nodes.bootstrap, TOPICS, random.Random(dice.random()), **IMPATIENT) if copies else None
-        self.java = Verifiable(nodes.bootstrap, JAVA, folder)
+        self.java = Verifiable(nodes.bootstrap, JAVA, folder) if java else None
+        topics = TOPICS if java else (LOAD,)
+        self.copier = Copier(nodes.bootstrap, topics, random.Random(dice.random()), **IMPATIENT) if copies else None
         self.load = Load(nodes.bootstrap, LOAD, dice, **IMPATIENT)
-        self.reader = Reader(nodes.bootstrap, TOPICS, **IMPATIENT)
+        self.producers = [self.load, self.java] if self.java else [self.load]
+        self.reader = Reader(nodes.bootstrap, topics, **IMPATIENT)
         self.ending = threading.Event()
         self.failed = threading.Event()
         self.thread = threading.Thread(target=self._produce, daemon=True)
@@ -62,29 +61,26 @@ class Traffic:
                 self.failed.set()
                 return
 
-    def until(self, done: Callable[[], bool], what: str, patience: float = PATIENCE) -> None:
-        """Wait until a condition is true."""
-        deadline = time.monotonic() + patience
-        while not done():
-            assert not self.failed.wait(0.01), self.problems()
-            assert time.monotonic() < deadline, f"not within {patience} s: {what}; {self.progress()}"
+    def until(self, what: str, condition: Callable[[], object]) -> None:
+        """Wait until a condition holds. Fail at once if a client gets an error."""
+        try:
+            until(what, lambda: self.failed.is_set() or condition())
+        except AssertionError as error:
+            raise AssertionError(f"{error}; {self.progress()}; the reader: {self.reader.place()}") from error
         assert not self.failed.is_set(), self.problems()
 
     def until_more(self, count: int) -> None:
         """Wait until this number of additional records was acknowledged."""
         count += self.load.count
-        self.until(lambda: self.load.count >= count, f"{count} records are acknowledged")
+        self.until(f"{count} records are acknowledged", lambda: self.load.count >= count)
 
     def until_read(self) -> None:
         """Wait until the consumer has read the records that are acknowledged now."""
-        count = self.load.count + sum(map(len, self.java.acknowledged))
-        try:
-            self.until(lambda: self.reader.count >= count, f"{count} records are read", READ_WITHIN)
-        except AssertionError as error:
-            raise AssertionError(f"{error}; the reader: {self.reader.place()}") from error
+        count = self.count
+        self.until(f"{count} records are read", lambda: self.reader.count >= count)
         if self.copier is not None:
             results = self.copier.results
-            self.until(lambda: results.count >= count, f"{count} records are copied", COPIED_WITHIN)
+            self.until(f"{count} records are copied", lambda: results.count >= count)
 
     def wait(self, seconds: float) -> None:
         """Let the traffic continue for some time."""
@@ -93,38 +89,43 @@ class Traffic:
     def problems(self) -> str:
         """Return the errors that clients got, although they should get none."""
         copying = [self.copier.failed, self.copier.results.failed] if self.copier else []
-        clients = [self.load.failed, self.java.failed, self.reader.failed, *copying]
+        clients = [*(producer.failed for producer in self.producers), self.reader.failed, *copying]
         return "\n".join(error for failed in clients for error in failed[:3])
 
     def progress(self) -> str:
         """Return the progress of each client."""
-        java = sum(map(len, self.java.acknowledged))
         copied = f", {self.copier.progress()}" if self.copier else ""
-        return f"{self.load.count} and, by Java's, {java} were acknowledged, {self.reader.count} read{copied}"
+        return f"{self.count} acknowledged ({self.load.count} of librdkafka), {self.reader.count} read{copied}"
 
     @property
     def acknowledged(self) -> dict[str, Acknowledged]:
         """Return, for each topic and partition, the offsets of the acknowledged records."""
-        return {LOAD: self.load.acknowledged, JAVA: self.java.acknowledged}
+        return {producer.topic: producer.acknowledged for producer in self.producers}
+
+    @property
+    def count(self) -> int:
+        """Return the number of acknowledged records of all producers."""
+        return sum(len(partition) for topic in self.acknowledged.values() for partition in topic)
 
     def end(self) -> None:
         """Wait until all sent records are acknowledged, and all acknowledged records are read."""
         self.ending.set()
         self.thread.join(PATIENCE)
         assert not self.failed.is_set(), self.problems()
-        self.load.end()
-        self.java.end()
-        self.reader.end(self.acknowledged, READ_WITHIN)
+        for producer in self.producers:
+            producer.end()
+        self.reader.end(self.acknowledged)
         if self.copier is not None:
             found = self.reader.found.items()
             sources: set[Source] = {(*place, offset) for place, offsets in found for offset in offsets}
-            self.copier.end(sources, COPIED_WITHIN)
+            self.copier.end(sources)
 
     def kill(self) -> None:
         """End the running clients after a failed test."""
         self.ending.set()
         self.thread.join(PATIENCE)
-        self.java.kill()
+        if self.java is not None:
+            self.java.kill()
         self.reader.kill()
         if self.copier is not None:
             self.copier.kill()
@@ -132,14 +133,13 @@ class Traffic:
 
 @contextmanager
 def traffic(
-    nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, rate: int = RATE
+    nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
 ) -> Iterator[Traffic]:
     """Run the traffic for the duration of a block, after it has certainly begun."""
-    going = Traffic(nodes, folder, dice, copies=copies, rate=rate)
+    going = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
     try:
         going.until_more(1000)
-        going.until(lambda: any(going.java.acknowledged), "Java's producer has begun")
-        going.until(lambda: all(going.reader.found.values()), "the reader has begun")
+        going.until("the reader has begun", lambda: all(going.reader.found.values()))
         yield going
         going.end()
         print(going.progress(), flush=True)

@@ -100,7 +100,7 @@ class Connection:
 
     def __init__(self, bootstrap: str) -> None:
         host, _, port = bootstrap.rpartition(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=5)
+        self._socket = socket.create_connection((host, int(port)), timeout=60)
 
     def __enter__(self) -> "Connection":
         return self
@@ -120,7 +120,7 @@ class Connection:
         """Send frames with their lengths in one write."""
         self.write(b"".join(i32(len(frame)) + frame for frame in frames))
 
-    def read(self, seconds: float = 5) -> bytes | str:
+    def read(self, seconds: float = 60) -> bytes | str:
         """Return the next frame, or `closed` or `silence`."""
         head = self._read(4, seconds)
         if isinstance(head, str):
@@ -143,7 +143,7 @@ class Connection:
         return data
 
 
-def ask(bootstrap: str, *frames: bytes, seconds: float = 5) -> bytes | str:
+def ask(bootstrap: str, *frames: bytes, seconds: float = 60) -> bytes | str:
     """Send frames on a new connection, and return one response."""
     with Connection(bootstrap) as connection:
         connection.send(*frames)

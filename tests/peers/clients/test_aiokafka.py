@@ -9,7 +9,8 @@ from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import KafkaError
 
 from support.compare import Transcript, side_by_side
-from support.topics import create, fill
+from support.topics import create, fill, until_applied
+from support.waiting import until
 
 
 def run(scenario: Callable[[], Coroutine[Any, Any, Transcript]]) -> Transcript:
@@ -41,7 +42,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
                     offsets = [(await future).offset for future in sent]
                 consumer = AIOKafkaConsumer(topic, bootstrap_servers=bootstrap, auto_offset_reset="earliest")
                 async with consumer:
-                    messages = [await asyncio.wait_for(consumer.getone(), 20) for _ in range(50)]
+                    messages = [await asyncio.wait_for(consumer.getone(), 60) for _ in range(50)]
                 whole = all(m.value == b"value %d " % n * 20 and m.key == b"%d" % n for n, m in enumerate(messages))
                 found[topic] = [offsets == list(range(50)), [m.offset for m in messages] == offsets, whole]
         return found
@@ -66,11 +67,10 @@ def test_a_group_joins_commits_and_leaves(bootstrap: str) -> Transcript:
             )
 
         async def settle(*shares: int) -> None:
-            for _ in range(600):
-                if [len(c.assignment()) for c in consumers] == list(shares):
-                    return
-                await asyncio.sleep(0.05)
-            raise TimeoutError(f"the group did not settle: {[len(c.assignment()) for c in consumers]}, not {shares}")
+            def are_shared() -> bool:
+                return tuple(len(consumer.assignment()) for consumer in consumers) == shares
+
+            await asyncio.to_thread(until, f"the members have {shares} partitions", are_shared)
 
         consumers = [join()]
         await consumers[0].start()
@@ -80,7 +80,7 @@ def test_a_group_joins_commits_and_leaves(bootstrap: str) -> Transcript:
         await settle(2, 2)
         partition = TopicPartition(topic, 0)
         owner = next(c for c in consumers if partition in c.assignment())
-        read = [(await asyncio.wait_for(owner.getone(partition), 20)).offset for _ in range(4)]
+        read = [(await asyncio.wait_for(owner.getone(partition), 60)).offset for _ in range(4)]
         await owner.commit()
         await owner.commit({partition: (4, "a note")})
         committed = await owner.committed(partition)
@@ -108,10 +108,10 @@ def test_offsets_times_and_seeks(bootstrap: str) -> Transcript:
                 "times": [times[partition].offset, times[partition].timestamp],
             }
             consumer.seek(partition, 15)
-            message = await asyncio.wait_for(consumer.getone(), 20)
+            message = await asyncio.wait_for(consumer.getone(), 60)
             found["after a seek"] = [message.offset, message.timestamp, message.timestamp_type]
             await consumer.seek_to_beginning(partition)
-            found["from the start"] = len((await consumer.getmany(timeout_ms=5000))[partition])
+            found["from the start"] = [(await consumer.getone()).offset for _ in range(20)]
             return found
 
     return run(play)
@@ -125,6 +125,7 @@ def test_the_admin_client(bootstrap: str) -> Transcript:
 
         async def create_topic(**kwargs: Any) -> object:
             response = await admin.create_topics([NewTopic("ai-admin", 2, 1)], **kwargs)
+            await asyncio.to_thread(until_applied, bootstrap)
             return [error[:2] for error in response.topic_errors]
 
         async def delete_topic() -> object:

@@ -39,10 +39,7 @@ def read(bootstrap: str, topic: str, count: int, **settings: object) -> list[Mes
     base = {**at(bootstrap), "group.id": "nobody", "enable.auto.commit": False}
     consumer = Consumer({**base, "auto.offset.reset": "earliest", **settings})
     consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
-    messages: list[Message] = []
-    deadline = time.monotonic() + 20
-    while len(messages) < count and time.monotonic() < deadline:
-        messages += consumer.consume(count - len(messages), 0.5)
+    messages: list[Message] = consumer.consume(count, 60)
     consumer.close()
     return messages
 
@@ -73,7 +70,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
 
             for n in range(200):
                 producer.produce(topic, key=f"key {n}", value=f"value {n} " * 20, on_delivery=on_delivery)
-            producer.flush(20)
+            producer.flush(60)
             messages = read(bootstrap, topic, 200, **{"check.crcs": True})
             whole = [m.value() == (f"value {n} " * 20).encode() for n, m in enumerate(messages)]
             found[topic] = [
@@ -95,7 +92,7 @@ def test_a_topic_with_its_own_compression_type(bootstrap: str) -> Transcript:
         producer = Producer({**at(bootstrap), "compression.type": "lz4", "linger.ms": 20})
         for n in range(20):
             producer.produce(topic, key=f"{n}", value="x" * 100, headers=[("h", str(n).encode())], timestamp=FIRST + n)
-        producer.flush(20)
+        producer.flush(60)
         messages = read(bootstrap, topic, 20)
         found[codec] = [[fields(m), m.timestamp()] for m in (messages[0], messages[-1])]
     return found
@@ -111,7 +108,7 @@ def test_keys_values_and_headers_of_every_kind(bootstrap: str) -> Transcript:
     producer.produce(topic, value="only a välue")
     producer.produce(topic, value="x" * 100_000)
     producer.produce(topic, "v", headers=[("twice", b"1"), ("twice", b"2"), ("null", None), ("", b"")])
-    producer.flush(20)
+    producer.flush(60)
     return [fields(message) for message in read(bootstrap, topic, 6)]
 
 
@@ -120,9 +117,10 @@ def test_timestamps_of_both_types(bootstrap: str) -> Transcript:
     found = {}
     for kind in ("CreateTime", "LogAppendTime"):
         topic = create(bootstrap, f"cf-{kind}", message_timestamp_type=kind)
+        before = time.time()
         fill(bootstrap, topic, 5)
         messages = read(bootstrap, topic, 5)
-        recent = [abs(m.timestamp()[1] - time.time() * 1000) < 60_000 for m in messages]
+        recent = [int(before) <= m.timestamp()[1] / 1000 <= time.time() for m in messages]
         found[kind] = [
             [m.timestamp()[0], "now" if r else m.timestamp()[1]] for m, r in zip(messages, recent, strict=True)
         ]
@@ -137,7 +135,7 @@ def test_offsets_for_times_and_watermarks(bootstrap: str) -> Transcript:
     found: dict[str, object] = {"marks": [consumer.get_watermark_offsets(TopicPartition(topic, n)) for n in (0, 1)]}
     for name, timestamp in {"start": 0, "first": FIRST, "between": FIRST + 50_500, "late": FIRST + 10**9}.items():
         requested = [TopicPartition(topic, n, timestamp) for n in (0, 1)]
-        found[name] = [[p.partition, p.offset, str(p.error)] for p in consumer.offsets_for_times(requested, timeout=10)]
+        found[name] = [[p.partition, p.offset, str(p.error)] for p in consumer.offsets_for_times(requested, timeout=60)]
     try:
         consumer.get_watermark_offsets(TopicPartition(topic, 7), timeout=5)
     except KafkaException as error:
@@ -150,9 +148,9 @@ def test_offsets_for_times_and_watermarks(bootstrap: str) -> Transcript:
 def test_metadata_answers(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-metadata", 3)
     producer = Producer({**at(bootstrap), "allow.auto.create.topics": False})
-    metadata = producer.list_topics(timeout=10)
-    one = producer.list_topics(topic, timeout=10).topics[topic]
-    unknown = producer.list_topics("cf-no-such-topic", timeout=10).topics["cf-no-such-topic"]
+    metadata = producer.list_topics(timeout=60)
+    one = producer.list_topics(topic, timeout=60).topics[topic]
+    unknown = producer.list_topics("cf-no-such-topic", timeout=60).topics["cf-no-such-topic"]
     return {
         "brokers": len(metadata.brokers),
         "controller": metadata.controller_id in metadata.brokers,
@@ -170,8 +168,8 @@ def test_producing_to_a_missing_topic_creates_it(bootstrap: str) -> Transcript:
     producer.produce(
         "cf-by-itself", "v", on_delivery=lambda e, m: delivered.append([str(e), m.partition(), m.offset()])
     )
-    producer.flush(20)
-    partitions = len(producer.list_topics("cf-by-itself", timeout=10).topics["cf-by-itself"].partitions)
+    producer.flush(60)
+    partitions = len(producer.list_topics("cf-by-itself", timeout=60).topics["cf-by-itself"].partitions)
     return [delivered, partitions, [fields(m) for m in read(bootstrap, "cf-by-itself", 1)]]
 
 
@@ -180,18 +178,18 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
     delivered: dict[str, object] = {}
 
     def produce(name: str, topic: str, settings: dict[str, object] | None = None, **record: object) -> None:
-        producer = Producer({**at(bootstrap), "message.timeout.ms": 8000, **(settings or {})})
+        producer = Producer({**at(bootstrap), "message.timeout.ms": 60_000, **(settings or {})})
 
         def on_delivery(error: object, message: Message) -> None:
             delivered[name] = [error.name() if error else None, message.offset()]  # type: ignore[attr-defined]
 
         try:
             producer.produce(topic, on_delivery=on_delivery, **record)
-            producer.flush(20)
+            producer.flush(60)
         except KafkaException as refused:
             # If the metadata arrives within this very call, librdkafka refuses the record here.
             same = {"_UNKNOWN_TOPIC": "TOPIC_EXCEPTION"}
-            delivered[name] = [same.get(refused.args[0].name(), f"{refused}"), None]
+            delivered[name] = [same.get(refused.args[0].name(), refused.args[0].name()), None]
 
     small = create(bootstrap, "cf-small", max_message_bytes="1000")
     compacted = create(bootstrap, "cf-compacted", cleanup_policy="compact")
@@ -204,9 +202,9 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
     produce("from tomorrow", plain, value="x", timestamp=int(time.time() * 1000) + 86_400_000)
     produce("to no partition", plain, value="x", partition=9)
     produce("to a name that is none", "no/such/name", value="x")
-    produce("acks 0", plain, {"acks": 0}, value="x")
     produce("acks 1", plain, {"acks": 1}, value="x")
-    # Without acks there is no offset, so the position of the record is not known either.
+    # This record comes last, because nothing shows when the broker has appended it.
+    produce("acks 0", plain, {"acks": 0}, value="x")
     return delivered
 
 
@@ -219,14 +217,14 @@ def test_a_consumer_starts_at_the_given_position(bootstrap: str) -> Transcript:
     for name, (offset, reset) in cases.items():
         consumer = Consumer({**at(bootstrap), "group.id": "nobody", "auto.offset.reset": reset})
         consumer.assign([TopicPartition(topic, 0, offset)])
-        message = consumer.poll(10)
+        message = consumer.poll(60)
         found[name] = None if message is None else fields(message)
         consumer.close()
     consumer = Consumer({**at(bootstrap), "group.id": "nobody", "enable.partition.eof": True})
     consumer.assign([TopicPartition(topic, 0, 18)])
-    found["to the end"] = [fields(message) for message in consumer.consume(3, 10)]
+    found["to the end"] = [fields(message) for message in consumer.consume(3, 60)]
     consumer.seek(TopicPartition(topic, 0, 3))
-    found["after a seek"] = [fields(message) for message in consumer.consume(1, 10)]
+    found["after a seek"] = [fields(message) for message in consumer.consume(1, 60)]
     found["position"] = [p.offset for p in consumer.position([TopicPartition(topic, 0)])]
     consumer.close()
     return found
@@ -239,7 +237,7 @@ def test_small_fetches_return_all_records(bootstrap: str) -> Transcript:
     for n in range(3000):
         producer.produce(topic, key=f"{n}", value="x" * 1000)
         producer.poll(0)
-    producer.flush(20)
+    producer.flush(60)
     messages = read(
         bootstrap, topic, 3000, **{"fetch.message.max.bytes": 2000, "fetch.max.bytes": 2000, "message.max.bytes": 2000}
     )

@@ -1,7 +1,10 @@
-"""Tests with confluent-kafka's admin client: topics, configs, offsets, and refused requests."""
+"""Tests with confluent-kafka's admin client: topics, configs, offsets, and refused requests.
 
-import time
+Apache Kafka responds when a change is committed, and applies it a moment later. So the scenarios wait for changes.
+"""
+
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from confluent_kafka import KafkaException, TopicCollection, TopicPartition
@@ -16,6 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from support.compare import Transcript, side_by_side
+from support.polling import settled
 from support.topics import at, create, fill
 
 
@@ -28,24 +32,11 @@ def outcome(call: Callable[[], dict[Any, Any]]) -> object:
         return ["refused", error.args[0].name()]
     for requested, future in futures.items():
         try:
-            result = future.result(30)
+            result = future.result(60)
             found[str(requested)] = None if result is None else "done"
         except KafkaException as error:
             found[str(requested)] = error.args[0].name()
     return found
-
-
-def settled(ask: Callable[[], dict[str, Any]], is_so: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
-    """Return a result once it is as expected, or after ten seconds.
-
-    Apache Kafka answers when a change is committed, and its brokers apply it a moment later.
-    """
-    deadline = time.monotonic() + 10
-    while True:
-        found_now = ask()
-        if is_so(found_now) or time.monotonic() > deadline:
-            return found_now
-        time.sleep(0.02)
 
 
 @side_by_side
@@ -53,7 +44,7 @@ def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Trans
     admin = AdminClient(at(bootstrap))
 
     def listed() -> dict[str, Any]:
-        return dict(admin.list_topics(timeout=10).topics)
+        return dict(admin.list_topics(timeout=60).topics)
 
     found: dict[str, object] = {}
     found["create"] = outcome(lambda: admin.create_topics([NewTopic("ca-a", 3, 1), NewTopic("ca-b", 1, 1)]))
@@ -67,10 +58,12 @@ def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Trans
     found["only tried to grow"] = outcome(
         lambda: admin.create_partitions([NewPartitions("ca-a", 9)], validate_only=True)
     )
-    topics = settled(listed, lambda topics: "ca-d" in topics and len(topics["ca-a"].partitions) == 5)
+    topics = settled(
+        "the topics are listed", listed, lambda topics: "ca-d" in topics and len(topics["ca-a"].partitions) == 5
+    )
     found["listed"] = sorted([name, len(t.partitions)] for name, t in topics.items() if name.startswith("ca-"))
     found["delete"] = outcome(lambda: admin.delete_topics(["ca-a", "ca-b", "ca-none"]))
-    topics = settled(listed, lambda topics: "ca-a" not in topics and "ca-b" not in topics)
+    topics = settled("the topics are gone", listed, lambda topics: "ca-a" not in topics and "ca-b" not in topics)
     found["left"] = sorted(name for name in topics if name.startswith("ca-"))
     found["made again"] = outcome(lambda: admin.create_topics([NewTopic("ca-a", 2, 1)]))
     return found
@@ -98,7 +91,7 @@ def test_invalid_topics_are_refused(bootstrap: str) -> Transcript:
 def described(admin: AdminClient, resource: ConfigResource) -> dict[str, Any]:
     """Return the configs of a resource."""
     (future,) = admin.describe_configs([resource]).values()
-    entries: dict[str, Any] = future.result(30)
+    entries: dict[str, Any] = future.result(60)
     return entries
 
 
@@ -138,7 +131,9 @@ def test_configs_of_a_topic_are_described_and_changed(bootstrap: str) -> Transcr
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
 
     def configs_after(key: str, value: str) -> object:
-        entries = settled(lambda: described(admin, resource), lambda entries: entries[key].value == value)
+        entries = settled(
+            "the config has changed", lambda: described(admin, resource), lambda entries: entries[key].value == value
+        )
         return {
             key: [e.value, e.source, e.is_read_only, e.is_default, e.is_sensitive, sorted(e.synonyms)]
             for key, e in sorted(entries.items())
@@ -170,7 +165,7 @@ def test_configs_of_a_topic_are_described_and_changed(bootstrap: str) -> Transcr
 @side_by_side
 def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
-    node = str(next(iter(admin.list_topics(timeout=10).brokers)))
+    node = str(next(iter(admin.list_topics(timeout=60).brokers)))
     entries = described(admin, ConfigResource(ConfigResource.Type.BROKER, node))
     requested = (
         "group.initial.rebalance.delay.ms",
@@ -189,7 +184,9 @@ def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
         "another broker": ConfigResource(ConfigResource.Type.BROKER, "99"),
         "no broker": ConfigResource(ConfigResource.Type.BROKER, "one"),
     }.items():
-        found[name] = outcome(lambda resource=resource: admin.describe_configs([resource], request_timeout=3))
+        # The client waits for a broker that does not exist until its request times out.
+        call = partial(admin.describe_configs, [resource], request_timeout=1 if name == "another broker" else 60)
+        found[name] = outcome(call)
     return found
 
 
@@ -236,6 +233,7 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
             if changed == {str(requested): None}:
                 holds = without_blanks(value)
             found_now = settled(
+                "the config has changed",
                 lambda: described(admin, resource),
                 lambda entries, key=key, holds=holds: without_blanks(entries[key].value) == holds,
             )[key]
@@ -251,7 +249,7 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
 @side_by_side
 def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
-    node = str(next(iter(admin.list_topics(timeout=10).brokers)))
+    node = str(next(iter(admin.list_topics(timeout=60).brokers)))
     resource = ConfigResource(ConfigResource.Type.BROKER, node)
     key = "leader.replication.throttled.rate"
 
@@ -265,7 +263,9 @@ def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: st
         return entries[key].value if key in entries else None
 
     def found_now(wanted: str | None) -> object:
-        entry = settled(lambda: described(admin, resource), lambda entries: value_in(entries) == wanted).get(key)
+        entry = settled(
+            "the config has changed", lambda: described(admin, resource), lambda entries: value_in(entries) == wanted
+        ).get(key)
         return entry and [entry.value, entry.source, entry.is_sensitive, entry.is_default, sorted(entry.synonyms)]
 
     found: dict[str, object] = {"at first": found_now(None)}
@@ -296,14 +296,14 @@ def test_offsets_are_listed_and_records_deleted(bootstrap: str) -> Transcript:
         for name, spec in specs.items():
             futures = admin.list_offsets({TopicPartition(topic, n): spec for n in (0, 1)})
             found_now[name] = [
-                [r.offset, r.timestamp, r.leader_epoch] for r in (f.result(30) for f in futures.values())
+                [r.offset, r.timestamp, r.leader_epoch] for r in (f.result(60) for f in futures.values())
             ]
         return found_now
 
     def delete(partition: int, offset: int) -> object:
         (future,) = admin.delete_records([TopicPartition(topic, partition, offset)]).values()
         try:
-            return future.result(30).low_watermark
+            return future.result(60).low_watermark
         except KafkaException as error:
             return error.args[0].name()
 
@@ -320,11 +320,11 @@ def test_topics_and_cluster_are_described(bootstrap: str) -> Transcript:
     found: dict[str, object] = {}
     for name, future in admin.describe_topics(TopicCollection(["ca-described", "ca-none"])).items():
         try:
-            topic = future.result(30)
+            topic = future.result(60)
             rows = [[p.id, p.leader.id, len(p.replicas), len(p.isr)] for p in topic.partitions]
             found[name] = [topic.name, topic.is_internal, len(str(topic.topic_id)), rows]
         except KafkaException as error:
             found[name] = error.args[0].name()
-    cluster = admin.describe_cluster().result(30)
+    cluster = admin.describe_cluster().result(60)
     found["cluster"] = [len(cluster.cluster_id), cluster.controller.id, [node.id for node in cluster.nodes]]
     return found

@@ -7,7 +7,7 @@ from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupTopicPart
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
-from support.groups import shares, until
+from support.groups import shares, until_shared
 from support.topics import at, create, fill
 
 
@@ -18,7 +18,6 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
         "group.id": group,
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
-        "session.timeout.ms": 6000,
         "heartbeat.interval.ms": 300,
     }
     return Consumer({**base, **settings})
@@ -33,18 +32,18 @@ def test_three_consumers_join_and_leave(bootstrap: str) -> Transcript:
         one, two, three = (member(bootstrap, f"cg-{strategy}", **settings) for _ in range(3))
         events: list[object] = []
         one.subscribe([topic])
-        until(lambda one=one: shares(one) == [6], one)
+        until_shared(6, one)
         events.append(shares(one))
         two.subscribe([topic])
-        until(lambda one=one, two=two: shares(one, two) == [3, 3], one, two)
+        until_shared(3, one, two)
         three.subscribe([topic])
-        until(lambda a=one, b=two, c=three: shares(a, b, c) == [2, 2, 2], one, two, three)
+        until_shared(2, one, two, three)
         owned = sorted(p.partition for c in (one, two, three) for p in c.assignment())
         events.append(owned)
         two.close()
-        until(lambda a=one, c=three: shares(a, c) == [3, 3], one, three)
+        until_shared(3, one, three)
         one.close()
-        until(lambda c=three: shares(c) == [6], three)
+        until_shared(6, three)
         events.append(shares(three))
         three.close()
         found[strategy] = events
@@ -59,12 +58,12 @@ def test_committed_offsets_are_stored(bootstrap: str) -> Transcript:
 
     def committed(consumer: Consumer) -> object:
         requested = [TopicPartition(topic, n) for n in (0, 1)]
-        return [[p.partition, p.offset, p.metadata] for p in consumer.committed(requested, timeout=20)]
+        return [[p.partition, p.offset, p.metadata] for p in consumer.committed(requested, timeout=60)]
 
     first = member(bootstrap, "cg-commit")
     found["at first"] = committed(first)
     first.subscribe([topic])
-    read = [first.consume(1, 20)[0].offset() for _ in range(4)]
+    read = [first.consume(1, 60)[0].offset() for _ in range(4)]
     first.commit(asynchronous=False)
     found["read"] = [read, committed(first)]
     first.commit(offsets=[TopicPartition(topic, 1, 77, metadata="a nöte")], asynchronous=False)
@@ -72,7 +71,7 @@ def test_committed_offsets_are_stored(bootstrap: str) -> Transcript:
     first.close()
     second = member(bootstrap, "cg-commit", **{"enable.auto.commit": True, "auto.commit.interval.ms": 100})
     second.subscribe([topic])
-    found["goes on"] = [second.consume(1, 20)[0].offset() for _ in range(3)]
+    found["goes on"] = [second.consume(1, 60)[0].offset() for _ in range(3)]
     second.close()
     third = member(bootstrap, "cg-commit")
     found["by itself"] = committed(third)
@@ -93,14 +92,13 @@ def test_a_static_member_gets_its_partitions_back(bootstrap: str) -> Transcript:
     two = member(bootstrap, "cg-static", **settings, **{"group.instance.id": "two"})
     one.subscribe([topic])
     two.subscribe([topic])
-    until(lambda: shares(one, two) == [2, 2], one, two)
+    until_shared(2, one, two)
     before = sorted(p.partition for p in two.assignment())
     two.close()
     again = member(bootstrap, "cg-static", **settings, **{"group.instance.id": "two"})
     moves: list[int] = []
-    one.poll(0.3)
     again.subscribe([topic])
-    until(lambda: shares(again) == [2], again, one)
+    until_shared(2, again, one)
     after = sorted(p.partition for p in again.assignment())
     moves += shares(one, again)
     one.close()
@@ -113,9 +111,9 @@ def test_a_subscription_by_pattern_finds_new_topics(bootstrap: str) -> Transcrip
     create(bootstrap, "cgp-one", 1)
     consumer = member(bootstrap, "cg-pattern", **{"topic.metadata.refresh.interval.ms": 500})
     consumer.subscribe(["^cgp-.*"])
-    until(lambda: shares(consumer) == [1], consumer)
+    until_shared(1, consumer)
     create(bootstrap, "cgp-two", 2)
-    until(lambda: shares(consumer) == [3], consumer)
+    until_shared(3, consumer)
     names = sorted([p.topic, p.partition] for p in consumer.assignment())
     consumer.close()
     return names
@@ -137,11 +135,11 @@ def test_groups_are_listed_described_and_deleted(bootstrap: str) -> Transcript:
     group = "cg-admin"
     consumer = member(bootstrap, group, **{"client.id": "teller", "partition.assignment.strategy": "range"})
     consumer.subscribe([topic])
-    until(lambda: shares(consumer) == [2], consumer)
+    until_shared(2, consumer)
     consumer.commit(offsets=[TopicPartition(topic, 0, 4)], asynchronous=False)
 
     def described(name: str) -> object:
-        described = admin.describe_consumer_groups([name])[name].result(20)
+        described = admin.describe_consumer_groups([name])[name].result(60)
         members = [[m.client_id, m.host, len(m.assignment.topic_partitions)] for m in described.members]
         return [
             described.state.name,
@@ -152,22 +150,22 @@ def test_groups_are_listed_described_and_deleted(bootstrap: str) -> Transcript:
         ]
 
     def listed(*states: ConsumerGroupState) -> object:
-        groups = admin.list_consumer_groups(states=set(states)).result(20)
+        groups = admin.list_consumer_groups(states=set(states)).result(60)
         return [[g.group_id, g.state.name, g.is_simple_consumer_group] for g in groups.valid if g.group_id == group]
 
     def offsets(*requested: TopicPartition) -> object:
         request = [ConsumerGroupTopicPartitions(group, list(requested) or None)]
-        described = admin.list_consumer_group_offsets(request)[group].result(20)
+        described = admin.list_consumer_group_offsets(request)[group].result(60)
         return sorted([p.topic, p.partition, p.offset, str(p.error)] for p in described.topic_partitions)
 
     def alter(*requested: TopicPartition) -> object:
         described = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(group, list(requested))])[
             group
-        ].result(20)
+        ].result(60)
         return [[p.partition, p.offset, str(p.error)] for p in described.topic_partitions]
 
     def delete(name: str) -> object:
-        return result(lambda: admin.delete_consumer_groups([name])[name].result(20))
+        return result(lambda: admin.delete_consumer_groups([name])[name].result(60))
 
     found: dict[str, object] = {
         "stable": result(lambda: described(group)),

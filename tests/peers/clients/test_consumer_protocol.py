@@ -5,9 +5,10 @@ import re
 from confluent_kafka import Consumer, TopicPartition
 
 from support.compare import Transcript, side_by_side
-from support.groups import shares, until
+from support.groups import poll_until, shares, until_shared
 from support.tools import Tools
 from support.topics import at, create, fill
+from support.waiting import until
 
 
 def member(bootstrap: str, group: str, **settings: object) -> Consumer:
@@ -30,15 +31,15 @@ def test_three_consumers_share_a_topic(bootstrap: str) -> Transcript:
         settings = {"group.remote.assignor": assignor}
         one, two, three = (member(bootstrap, f"new-{assignor}", **settings) for _ in range(3))
         one.subscribe([topic])
-        until(lambda one=one: shares(one) == [6], one)
+        until_shared(6, one)
         two.subscribe([topic])
         three.subscribe([topic])
-        until(lambda a=one, b=two, c=three: shares(a, b, c) == [2, 2, 2], one, two, three)
+        until_shared(2, one, two, three)
         found[assignor] = sorted(p.partition for c in (one, two, three) for p in c.assignment())
         two.close()
-        until(lambda a=one, c=three: shares(a, c) == [3, 3], one, three)
+        until_shared(3, one, three)
         one.close()
-        until(lambda c=three: shares(c) == [6], three)
+        until_shared(6, three)
         three.close()
     return found
 
@@ -49,19 +50,19 @@ def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str) -> Tr
     fill(bootstrap, topic, 10)
     first = member(bootstrap, "new-commit")
     first.subscribe(["^new-comm.*"])
-    read = [first.consume(1, 20)[0].offset() for _ in range(4)]
+    read = [first.consume(1, 60)[0].offset() for _ in range(4)]
     first.commit(asynchronous=False)
     first.close()
     # A consumer of the old protocol takes over the empty group, and back.
     second = member(bootstrap, "new-commit", **{"group.protocol": "classic"})
     second.subscribe([topic])
-    read.append(second.consume(1, 20)[0].offset())
+    read.append(second.consume(1, 60)[0].offset())
     second.commit(asynchronous=False)
     second.close()
     third = member(bootstrap, "new-commit")
     third.subscribe([topic])
-    read.append(third.consume(1, 20)[0].offset())
-    committed = third.committed([TopicPartition(topic, 0)], timeout=20)[0].offset
+    read.append(third.consume(1, 60)[0].offset())
+    committed = third.committed([TopicPartition(topic, 0)], timeout=60)[0].offset
     third.close()
     return {"read": read, "committed": committed}
 
@@ -72,7 +73,7 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     read: set[tuple[int, int]] = set()
 
     def start(protocol: str) -> Consumer:
-        own = {"heartbeat.interval.ms": 300, "session.timeout.ms": 10_000} if protocol == "classic" else {}
+        own = {"heartbeat.interval.ms": 300} if protocol == "classic" else {}
         consumer = member(bootstrap, "new-change", **{"group.protocol": protocol, "enable.auto.commit": True, **own})
         consumer.subscribe([topic])
         return consumer
@@ -80,7 +81,7 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     def shared(members: list[Consumer]) -> bool:
         """Read with all members, and return whether they share all partitions equally."""
         for consumer in members:
-            for message in consumer.consume(100, 0.05):
+            for message in consumer.consume(100, 0):
                 assert message.error() is None, message.error()
                 read.add((message.partition(), message.offset()))
         return shares(*members) == [2, 2, 2]
@@ -94,7 +95,7 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
         for partition in range(6):
             fill(bootstrap, topic, 10, partition)
         written += 60
-        until(lambda total=written: shared(members) and len(read) == total)
+        until("the members have read everything", lambda total=written: shared(members) and len(read) == total)
     for consumer in members:
         consumer.close()
     return {"read": len(read)}
@@ -107,11 +108,11 @@ def test_kafkas_tools_read_and_describe_a_group(bootstrap: str, tools: Tools) ->
     consumed = tools.java(
         "console-consumer",
         *("--bootstrap-server", bootstrap, "--topic", topic, "--group", "new-tools", "--from-beginning"),
-        *("--max-messages", "10", "--timeout-ms", "20000", "--command-property", "group.protocol=consumer"),
+        *("--max-messages", "10", "--timeout-ms", "60000", "--command-property", "group.protocol=consumer"),
     ).ok()
     reader = member(bootstrap, "new-tools")
     reader.subscribe([topic])
-    until(lambda: shares(reader) == [2], reader)
+    until_shared(2, reader)
     state: list[str] = []
 
     def is_stable() -> bool:
@@ -119,7 +120,7 @@ def test_kafkas_tools_read_and_describe_a_group(bootstrap: str, tools: Tools) ->
         state[:] = re.findall(r"uniform +(\w+) +(\d+)", tools.java("groups", *described).ok().out)
         return bool(state) and state[0][0] == "Stable"
 
-    until(is_stable, reader)
+    poll_until("the group is stable", is_stable, reader)
     reader.close()
     listed = tools.java("groups", "--bootstrap-server", bootstrap, "--list", "--type").ok()
     return {

@@ -92,7 +92,7 @@ def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go
         # What it reads last is the end of each partition, so its commit leaves nothing.
         group.until({1: 6}, write())
         group.members[1].terminate()
-        ended = [group.members[index].wait(30) for index in (2, 1)]
+        ended = [group.members[index].wait(60) for index in (2, 1)]
     finally:
         group.stop()
     groups = tools.java("groups", "--bootstrap-server", bootstrap, "--describe", "--group", "franz").ok()

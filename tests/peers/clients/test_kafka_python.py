@@ -10,7 +10,8 @@ from kafka.admin import NewTopic
 from kafka.errors import KafkaError
 
 from support.compare import Transcript, side_by_side
-from support.topics import create, fill
+from support.topics import create, fill, until_applied
+from support.waiting import until
 
 
 def outcome(call: Callable[[], Any]) -> Any:
@@ -21,21 +22,23 @@ def outcome(call: Callable[[], Any]) -> Any:
         return type(error).__name__
 
 
-def settle(consumers: list[KafkaConsumer], shares: list[int], seconds: float = 60) -> None:
+def settle(consumers: list[KafkaConsumer], shares: list[int]) -> None:
     """Poll each consumer in its own thread until each has its partitions."""
-    deadline = time.monotonic() + seconds
 
-    def now() -> list[int]:
-        return [len(consumer.assignment()) for consumer in consumers]
+    def are_shared() -> bool:
+        return [len(consumer.assignment()) for consumer in consumers] == shares
 
     def poll(consumer: KafkaConsumer) -> None:
-        # A poll that times out while the member joins would start the rebalance again, so its timeout is long.
-        while now() != shares and time.monotonic() < deadline:
-            consumer.poll(timeout_ms=1000)
+        def polled() -> bool:
+            # A poll that times out while the member joins would start the rebalance again, so its timeout is long.
+            if not are_shared():
+                consumer.poll(timeout_ms=1000)
+            return are_shared()
+
+        until(f"the members have {shares} partitions", polled)
 
     with ThreadPoolExecutor(len(consumers)) as pool:
         list(pool.map(poll, consumers))
-    assert now() == shares, f"the group did not settle: {now()} instead of {shares}"
 
 
 @side_by_side
@@ -51,7 +54,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
                 producer.send(topic, key=b"%d" % n, value=b"value %d " % n * 20, headers=[("h", b"%d" % n)])
                 for n in range(50)
             ]
-            offsets = [future.get(20).offset for future in sent]
+            offsets = [future.get(60).offset for future in sent]
             producer.close()
             consumer = KafkaConsumer(topic, bootstrap_servers=bootstrap, auto_offset_reset="earliest", check_crcs=True)
             messages = [next(consumer) for _ in range(50)]
@@ -128,8 +131,9 @@ def test_the_admin_client(bootstrap: str) -> Transcript:
     found: dict[str, object] = {
         "create": outcome(lambda: admin.create_topics([NewTopic("kp-admin", 2, 1)]) and "done"),
         "again": outcome(lambda: admin.create_topics([NewTopic("kp-admin", 2, 1)]) and "done"),
-        "listed": "kp-admin" in admin.list_topics(),
     }
+    until_applied(bootstrap)
+    found["listed"] = "kp-admin" in admin.list_topics()
     fill(bootstrap, "kp-admin", 5)
     consumer.assign([TopicPartition("kp-admin", 0)])
     consumer.seek(TopicPartition("kp-admin", 0), 3)
@@ -150,11 +154,11 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
 
     def send(topic: str, **record: Any) -> Any:
         # A producer for each record, because this client refuses all records after a refused batch.
-        producer = KafkaProducer(bootstrap_servers=bootstrap, max_block_ms=5000)
+        producer = KafkaProducer(bootstrap_servers=bootstrap, max_block_ms=60_000)
         try:
-            return outcome(lambda: producer.send(topic, **record).get(10).offset)
+            return outcome(lambda: producer.send(topic, **record).get(60).offset)
         finally:
-            producer.close(timeout=5)
+            producer.close(timeout=60)
 
     return {
         "too large": send(small, value=b"x" * 2000),

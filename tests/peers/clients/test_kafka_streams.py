@@ -1,7 +1,6 @@
 """Kafka Streams: word counts whose process is killed while it counts."""
 
 import subprocess
-import time
 from collections import defaultdict
 from collections.abc import Callable
 
@@ -10,11 +9,14 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
+from support.soak import TIMES
 from support.tools import Tools, result
 from support.topics import at, create
+from support.waiting import until
 
 WORDS = ["alpha", "beta", "gamma", "delta"]
-ROUNDS = 3
+# The process is killed once, and more often in `make soak`.
+ROUNDS = 1 + TIMES
 LINES = 50
 # The applications that count, with their processing guarantees and group protocols. The broker distributes the tasks of
 # the last one.
@@ -42,14 +44,13 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     counts: dict[str, dict[str, list[int]]] = {name: defaultdict(list) for name in COUNTS}
 
     def read_until(ready: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + 200
         while not ready():
-            assert time.monotonic() < deadline, f"the counts are {counts}"
-            message = reader.poll(0.2)
-            if message is not None:
-                assert message.error() is None, message.error()
-                name = message.topic().removesuffix("-counts")
-                counts[name][message.key().decode()].append(int(message.value()))
+            # A JVM must start, and the group must rebalance, before the first count comes.
+            message = reader.poll(200)
+            assert message is not None, f"the counts are {counts}"
+            assert message.error() is None, message.error()
+            name = message.topic().removesuffix("-counts")
+            counts[name][message.key().decode()].append(int(message.value()))
 
     def have(total: int) -> bool:
         return all(found[word] and max(found[word]) >= total for found in counts.values() for word in WORDS)
@@ -62,7 +63,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
         try:
             for line in range(LINES):
                 producer.produce("streams-lines", " ".join(WORDS), partition=line % 2)
-            assert producer.flush(30) == 0
+            assert producer.flush(60) == 0
             last = number == ROUNDS - 1
             # All but the last are killed in the middle of their work.
             read_until(lambda total=number * LINES + (LINES if last else 1): have(total))
@@ -73,7 +74,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     return counts
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @side_by_side
 def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools) -> Transcript:
     # The tasks of the killed process are free when its session has ended.
@@ -85,9 +86,7 @@ def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools:
         return result(tools.java("streams-groups", "--bootstrap-server", bootstrap, *args))
 
     listed = tools.java("streams-groups", "--bootstrap-server", bootstrap, "--list").ok().lines
-    deadline = time.monotonic() + 30
-    while "Empty" not in " ".join(groups("--describe", "--group", GROUP, "--state")[1]) and time.monotonic() < deadline:
-        time.sleep(0.2)
+    until("the group is empty", lambda: "Empty" in " ".join(groups("--describe", "--group", GROUP, "--state")[1]))
     every = list(range(1, ROUNDS * LINES + 1))
     return {
         "each word once": {name: [counts[name][word] == every for word in WORDS] for name in (ONCE, GROUP)},

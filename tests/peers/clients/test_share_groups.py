@@ -1,25 +1,27 @@
 """Share groups: Java's share consumer, Kafka's tools, librdkafka's share consumer, and our queues."""
 
+import itertools
 import re
-import threading
-import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 from confluent_kafka import ShareConsumer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
+from support.scans import plain
 from support.tools import Tools, result
-from support.topics import at, create, fill
+from support.topics import at, create, fill, until_applied
+from support.waiting import until
 
 
-def begin(bootstrap: str, tools: Tools, name: str, count: int = 6) -> str:
+def begin(bootstrap: str, name: str, count: int = 6) -> str:
     """Create a topic with records, and a group of the same name that reads them from the first one on."""
     create(bootstrap, name)
     fill(bootstrap, name, count)
-    group = ("--entity-type", "groups", "--entity-name", name)
-    config = ("--alter", *group, "--add-config", "share.auto.offset.reset=earliest")
-    tools.java("configs", "--bootstrap-server", bootstrap, *config).ok()
+    with sl.connect(bootstrap) as client:
+        client.admin().alter_configs(group=name, set={"share.auto.offset.reset": "earliest"})
+    until_applied(bootstrap)
     return name
 
 
@@ -33,10 +35,10 @@ def member(bootstrap: str, tools: Tools, name: str, *steps: str, **configs: obje
 @side_by_side
 def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
     explicit = {"share_acknowledgement_mode": "explicit"}
-    implicit = begin(bootstrap, tools, "share-implicit")
-    decides = begin(bootstrap, tools, "share-explicit")
-    limited = begin(bootstrap, tools, "share-limit", 0)
-    with sl.connect(bootstrap).producer(linger_ms=1000) as producer:
+    implicit = begin(bootstrap, "share-implicit")
+    decides = begin(bootstrap, "share-explicit")
+    limited = begin(bootstrap, "share-limit", 0)
+    with sl.connect(bootstrap).producer(linger_ms=20_000) as producer:
         for number in range(10):
             producer.send(limited, f"v{number}")
     return {
@@ -60,7 +62,11 @@ def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
 
 @side_by_side
 def test_kafkas_tools_for_share_groups(bootstrap: str, tools: Tools) -> Transcript:
-    name = begin(bootstrap, tools, "share-tools")
+    name = create(bootstrap, "share-tools")
+    fill(bootstrap, name, 6)
+    config = ("--entity-type", "groups", "--entity-name", name, "--add-config", "share.auto.offset.reset=earliest")
+    tools.java("configs", "--bootstrap-server", bootstrap, "--alter", *config).ok()
+    until_applied(bootstrap)
 
     def groups(*args: str) -> tuple[int, list[str]]:
         return result(tools.java("share-groups", "--bootstrap-server", bootstrap, *args))
@@ -68,7 +74,7 @@ def test_kafkas_tools_for_share_groups(bootstrap: str, tools: Tools) -> Transcri
     def described(*args: str) -> list[str]:
         return [re.sub(r" +", " ", row) for row in groups("--describe", "--group", name, *args)[1]]
 
-    read = ("--bootstrap-server", bootstrap, "--topic", name, "--group", name, "--timeout-ms", "15000")
+    read = ("--bootstrap-server", bootstrap, "--topic", name, "--group", name, "--timeout-ms", "60000")
     consumed = tools.java("console-share-consumer", *read, "--max-messages", "4").ok().lines
     found = {
         "read": consumed,
@@ -86,24 +92,25 @@ def test_kafkas_tools_for_share_groups(bootstrap: str, tools: Tools) -> Transcri
 
 
 @side_by_side
-def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str, tools: Tools) -> Transcript:
-    name = begin(bootstrap, tools, "share-confluent", 200)
+def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str) -> Transcript:
+    name = begin(bootstrap, "share-confluent", 200)
     values: list[bytes] = []
-    deadline = time.monotonic() + 30
 
     def read() -> None:
         with ShareConsumer({**at(bootstrap), "group.id": name}) as consumer:
             consumer.subscribe([name])
-            while len(values) < 200 and time.monotonic() < deadline:
-                values.extend(message.value() for message in consumer.poll(0.5))
+
+            def has_read_all() -> bool:
+                values.extend(message.value() for message in consumer.poll(0.2))
                 # Without this, the records of the last poll are released, and the other reader gets them.
                 consumer.commit_sync()
+                return len(values) >= 200
 
-    readers = [threading.Thread(target=read) for _ in range(2)]
-    for reader in readers:
-        reader.start()
-    for reader in readers:
-        reader.join()
+            until("all records are read", has_read_all)
+
+    with ThreadPoolExecutor(2) as pool:
+        for reader in [pool.submit(read) for _ in range(2)]:
+            reader.result()
     return {"records": len(values), "different": len(set(values))}
 
 
@@ -122,13 +129,25 @@ def test_our_queue(bootstrap: str) -> Transcript:
         with client.producer() as producer:
             for number in range(40):
                 producer.send(topic, str(number), key=str(number))
-        queue = client.queue(topic, group_id=topic, idle_timeout=2)
-        worked = queue.run(handle, workers=8, retries=2, backoff=0.05, dead_letter=dead)
+        with ThreadPoolExecutor(1) as pool, client.queue(topic, group_id=topic) as queue:
+            running = pool.submit(queue.run, handle, workers=8, retries=2, backoff=0.05, dead_letter=dead)
+            until("all jobs are decided", lambda: running.done() or queue.counts.accepted + queue.counts.rejected >= 40)
+            queue.stop()
+            worked = running.result()
         [letter] = client.consumer(dead, auto_offset_reset="earliest", stop_at_end=True)
-        left = [job.value for job in client.queue(topic, group_id=topic, idle_timeout=1)]
+        with client.queue(topic, group_id=topic) as queue:
+            # Jobs that were not finished would come before the new job of their partition.
+            with client.producer() as producer:
+                for partition in range(3):
+                    producer.send(topic, "last", partition=partition)
+            left = []
+            for job in itertools.islice(queue, 3):
+                left.append(job.value)
+                job.accept()
     return {
         "worked": worked,
-        "tries": sorted((value or b"", count) for value, count in tries.items()),
-        "letter": [letter.key, letter.value, dict(letter.headers)["__dlq.errors.message"]],
-        "left": left,
+        "jobs": len(tries),
+        "tried again": {int(value or b""): count for value, count in sorted(tries.items()) if count != 1},
+        "dead letter": plain([letter.key, letter.value, dict(letter.headers)["__dlq.errors.message"]]),
+        "left": plain(left),
     }

@@ -12,11 +12,12 @@ from kafka import KafkaProducer
 import strandline as sl
 from support.compare import Transcript, side_by_side
 from support.topics import at, create, fill
-from support.transactions import transactional, values
+from support.transactions import transactional, until_complete, values
 
 
-def both(bootstrap: str, topic: str) -> dict[str, list[Any]]:
-    """Return the values at both isolation levels."""
+def both(bootstrap: str, topic: str, *transactional_ids: str) -> dict[str, list[Any]]:
+    """Return the values at both isolation levels, after the markers of these producers were written."""
+    until_complete(bootstrap, *transactional_ids)
     return {level: values(bootstrap, topic, level) for level in ("read_committed", "read_uncommitted")}
 
 
@@ -29,26 +30,26 @@ def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
         producer.begin_transaction()
         for partition in (0, 1):
             producer.produce(topic, f"{number}-{partition}", partition=partition)
-        assert producer.flush(20) == 0
+        assert producer.flush(60) == 0
         if committed:
-            producer.commit_transaction(30)
+            producer.commit_transaction(60)
         else:
-            producer.abort_transaction(30)
-    found["closed"] = [both(bootstrap, topic), values(bootstrap, topic, "read_committed", 1)]
+            producer.abort_transaction(60)
+    found["closed"] = [both(bootstrap, topic, "txn-rd"), values(bootstrap, topic, "read_committed", 1)]
     producer.begin_transaction()
     producer.produce(topic, "open", partition=0)
-    assert producer.flush(20) == 0
-    found["open"] = both(bootstrap, topic)
+    assert producer.flush(60) == 0
+    found["open"] = both(bootstrap, topic, "txn-rd")
     # Another producer with the same id aborts it.
     successor = transactional(bootstrap, "txn-rd")
     try:
-        producer.commit_transaction(20)
+        producer.commit_transaction(60)
     except KafkaException as error:
         found["fenced"] = [error.args[0].name(), error.args[0].fatal()]
     successor.begin_transaction()
     successor.produce(topic, "after", partition=0)
-    successor.commit_transaction(30)
-    found["after"] = both(bootstrap, topic)
+    successor.commit_transaction(60)
+    found["after"] = both(bootstrap, topic, "txn-rd")
     return found
 
 
@@ -71,15 +72,15 @@ def test_offsets_are_committed_with_the_records(bootstrap: str) -> Transcript:
                 producer.produce(target, message.value())
                 copied += 1
         offsets = consumer.position(consumer.assignment())
-        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
-        assert producer.flush(20) == 0
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 60)
+        assert producer.flush(60) == 0
         if committed:
-            producer.commit_transaction(30)
+            producer.commit_transaction(60)
         else:
-            producer.abort_transaction(30)
-        found.append([p.offset for p in consumer.committed([TopicPartition(source, 0)], timeout=20)])
+            producer.abort_transaction(60)
+        found.append([p.offset for p in consumer.committed([TopicPartition(source, 0)], timeout=60)])
         consumer.close()
-    return [found, both(bootstrap, target)]
+    return [found, both(bootstrap, target, "txn-copy")]
 
 
 @side_by_side
@@ -101,7 +102,7 @@ def test_aiokafka_and_kafka_python(bootstrap: str) -> Transcript:
     producer.init_transactions()
     for committed in (True, False, True):
         producer.begin_transaction()
-        producer.send(topic, f"kafka-python {committed}".encode()).get(20)
+        producer.send(topic, f"kafka-python {committed}".encode()).get(60)
         group = {kafka.TopicPartition(topic, 0): kafka.OffsetAndMetadata(7, "", -1)}
         producer.send_offsets_to_transaction(group, "txn-kp")
         if committed:
@@ -109,12 +110,13 @@ def test_aiokafka_and_kafka_python(bootstrap: str) -> Transcript:
         else:
             producer.abort_transaction()
     producer.close()
+    until_complete(bootstrap, "txn-ai", "txn-kp")
     groups = {}
     for group_id in ("txn-ai", "txn-kp"):
         consumer = Consumer({**at(bootstrap), "group.id": group_id})
-        groups[group_id] = consumer.committed([TopicPartition(topic, 0)], timeout=20)[0].offset
+        groups[group_id] = consumer.committed([TopicPartition(topic, 0)], timeout=60)[0].offset
         consumer.close()
-    return [groups, both(bootstrap, topic)]
+    return [groups, both(bootstrap, topic, "txn-ai", "txn-kp")]
 
 
 @side_by_side
@@ -125,14 +127,14 @@ def test_our_own_producer(bootstrap: str) -> Transcript:
     with client.producer(transactional_id="txn-own") as producer:
         for committed in (True, False, True):
             with producer.transaction() as tx:
-                producer.send(topic, f"{committed}", partition=0).result(30)
+                producer.send(topic, f"{committed}", partition=0).result(60)
                 if not committed:
                     tx.abort()
         with producer.transaction():
-            producer.send(topic, "open", partition=0).result(30)
+            producer.send(topic, "open", partition=0).result(60)
             admin = client.admin()
             (described,) = admin.describe_transactions(["txn-own"])
             found["open"] = [described.state, described.timeout, described.partitions == [(topic, 0)]]
-    found["values"] = both(bootstrap, topic)
+    found["values"] = both(bootstrap, topic, "txn-own")
     found["scanned"] = client.topic(topic).scan(value="utf8").to_pyarrow()["value"].to_pylist()
     return found

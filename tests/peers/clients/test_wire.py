@@ -95,7 +95,7 @@ def test_invalid_frames(bootstrap: str) -> Transcript:
             connection.write(data)
             if end:
                 connection.end()
-            reply = connection.read(3)
+            reply = connection.read()
             return reply if isinstance(reply, str) else reply.hex()
 
     return {
@@ -384,7 +384,7 @@ def test_create_topics_with_invalid_arguments(bootstrap: str) -> Transcript:
     ) -> object:
         settings = array(string(key.replace("_", ".")) + string(value) for key, value in config.items())
         topic = string(name) + i32(partitions) + i16(replicas) + assignments + settings
-        reply = ask(bootstrap, request(wire.CREATE_TOPICS, 4, array([topic]) + i32(5000) + i8(1)))
+        reply = ask(bootstrap, request(wire.CREATE_TOPICS, 4, array([topic]) + i32(60_000) + i8(1)))
         if isinstance(reply, str):
             return reply
         reader = Reader(reply)

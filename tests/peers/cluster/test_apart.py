@@ -1,7 +1,6 @@
 """Brokers with network faults and full disks under traffic, in their own namespaces.
 
-The same script runs against our brokers and Apache Kafka's. `STRANDLINE_CHAOS_ROUNDS=50` sets the number of rounds. In
-CI there are few. For Apache Kafka, which starts slowly, it only runs by hand.
+In `make soak` the faults are repeated, and the same script also runs against Apache Kafka's brokers.
 """
 
 import random
@@ -16,13 +15,11 @@ from support.apart import Disk, Network, apart
 from support.nodes import Node, Nodes, Ours, alive
 from support.traffic import TOPICS, Traffic, traffic
 
-pytestmark = [pytest.mark.alone, pytest.mark.long]
-
 # How long the controller is suspended, in sessions: one pause ends just after they have expired, the other long after.
 PAUSES = (1.2, 2.0)
 
 
-@chaos.ours
+@pytest.mark.parametrize("kind", [chaos.OURS, chaos.KAFKA])
 @apart
 def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_path: Path, kind: type[Node]) -> None:
     network, dice = Network(3), random.Random(chaos.SEED)
@@ -31,7 +28,7 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
     @contextmanager
     def full(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
         with disks[node.number].full(dice.randrange(1 << 20)):
-            traffic.until(node.has_ended, f"{node.number}, whose disk is full, stops by itself")
+            traffic.until(f"{node.number}, whose disk is full, stops by itself", node.has_ended)
             yield
         node.kill()
         nodes.start(node)
@@ -41,7 +38,7 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
     with chaos.running(tmp_path, kind, places=network.places, data_dirs=data_dirs) as nodes:
         chaos.create(nodes)
         with traffic(nodes, tmp_path, dice) as going:
-            chaos.play(nodes, going, faults, chaos.rounds(len(faults)), dice)
+            chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice)
         chaos.check(nodes, going)
 
 
@@ -54,7 +51,10 @@ def leader_epochs(node: Node) -> dict[str, int]:
     }
 
 
-@chaos.ours
+# A broker that misses a session because the machine is busy is fenced, so this test needs an idle machine.
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [chaos.OURS, chaos.KAFKA])
 @apart
 def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path: Path, kind: type[Node]) -> None:
     network, dice = Network(4), random.Random(chaos.SEED)
@@ -68,7 +68,7 @@ def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path
         @contextmanager
         def gone(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
             with network.cut(away):
-                traffic.until(has_given_them_up, "the controller has given all brokers up")
+                traffic.until("the controller has given all brokers up", has_given_them_up)
                 # The other brokers continue without it.
                 yield
 
@@ -76,7 +76,7 @@ def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path
         def gone_while_one_is_killed(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
             with network.cut(away):
                 node.kill()
-                traffic.until(has_given_them_up, "the controller has given all brokers up")
+                traffic.until("the controller has given all brokers up", has_given_them_up)
             # The last broker that was removed from the ISR may be the killed one. The one before is eligible (KIP-966),
             # and leads.
             yield
@@ -87,16 +87,16 @@ def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path
         with traffic(nodes, tmp_path, dice) as going:
             before = [leader_epochs(broker) for broker in brokers]
             going.load.begin_gaps()
-            for pause in PAUSES * chaos.rounds(1):
+            for pause in PAUSES * chaos.rounds(kind):
                 controller.pause()
                 going.wait(pause * chaos.SESSION)
                 controller.resume()
-                going.until(lambda: len(alive(controller.place.address)) == len(nodes.all), "the controller serves")
+                going.until("the controller serves", lambda: len(alive(controller.place.address)) == len(nodes.all))
                 # A broker whose session expired when the controller woke would soon lose its leaderships.
                 going.wait(chaos.SESSION / 2)
                 print(f"{pause} sessions: felt for {going.load.gap:.2f} s", flush=True)
             # Apache Kafka fences some brokers when it wakes. Clients get no error when others take over then.
             if kind is Ours:
                 assert [leader_epochs(broker) for broker in brokers] == before
-            chaos.play(nodes, going, faults, chaos.rounds(2), dice, brokers)
+            chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice, brokers)
         chaos.check(nodes, going, brokers)

@@ -1,11 +1,10 @@
-"""Kafka's own tools with clusters of three brokers: the output must be the same for ours and for Apache Kafka's."""
+"""Kafka's own tools with clusters of three brokers: their output for ours must be that for Apache Kafka's."""
 
 import json
 import re
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +16,7 @@ from support.compare import Transcript, side_by_side_in_soak
 from support.three_ours import NAMES, Kafka, Ours, Three, named
 from support.tools import Tools
 from support.topics import at, fill
+from support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -60,10 +60,11 @@ class Stand:
         assignment = ",".join(":".join(map(str, self.nodes(places))) for places in replicas)
         code, output = self.topics("--create", "--topic", topic, "--replica-assignment", assignment)
         assert code == 0, output
-        self.until(
+        until(
+            "each partition has its first replica as leader",
             lambda: (
                 [part.leader for part in self.parts(topic)] == [places[0] for places in replicas] * len(self.running)
-            )
+            ),
         )
 
     def rows(self, topic: str) -> list[str]:
@@ -75,7 +76,7 @@ class Stand:
         names = dict(zip(self.three.nodes, NAMES, strict=True))
         found = []
         for address in self.running.values():
-            known = AdminClient(at(address)).list_topics(timeout=20).topics
+            known = AdminClient(at(address)).list_topics(timeout=60).topics
             for topic in topics:
                 for _, part in sorted(known[topic].partitions.items()) if topic in known else ():
                     replicas, isr = ("".join(names[node] for node in nodes) for nodes in (part.replicas, part.isrs))
@@ -91,13 +92,6 @@ class Stand:
         """Start a broker again."""
         self.three.start(place)
         self.running[place] = self.addresses[place]
-
-    def until(self, is_so: Callable[[], bool]) -> None:
-        """Wait until a condition is true."""
-        deadline = time.monotonic() + 60
-        while not is_so():
-            assert time.monotonic() < deadline, "it never came to be so"
-            time.sleep(0.05)
 
     def plan(self, topic: str, *replicas: str) -> str:
         """Write a file with the target replicas for the reassignment tool."""
@@ -149,8 +143,11 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
         "election that is not needed": stand.run("leader-election", *preferred),
     }
     stand.stop(1)
-    stand.until(lambda: not any("b" in part.isr for topic in ("away", "eligible") for part in stand.parts(topic)))
-    stand.until(lambda: all(part.leader == "a" for part in stand.parts("led")))
+    until(
+        "b has left the ISRs",
+        lambda: not any("b" in part.isr for topic in ("away", "eligible") for part in stand.parts(topic)),
+    )
+    until("a leads", lambda: all(part.leader == "a" for part in stand.parts("led")))
     found["election of the one that is away"] = stand.run("leader-election", *preferred)
     for option in ("under-replicated", "at-min-isr", "under-min-isr", "unavailable"):
         found[option] = stand.topics("--describe", "--topic", "away", f"--{option}-partitions")
@@ -159,11 +156,14 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     found["eligible"] = [stand.rows("eligible"), stand.rows("eligible-alone")]
     found["stuck"] = stuck(stand)
     stand.start(1)
-    stand.until(lambda: all(len(part.isr) == len(part.replicas) for part in stand.parts("away", "eligible", "led")))
-    stand.until(lambda: {part.leader for part in stand.parts("eligible-alone")} == {"b"})
+    until(
+        "all replicas are in sync",
+        lambda: all(len(part.isr) == len(part.replicas) for part in stand.parts("away", "eligible", "led")),
+    )
+    until("b leads its own partition", lambda: {part.leader for part in stand.parts("eligible-alone")} == {"b"})
     found["after"] = [sorted(re.findall(r"Isr: (\S*)", row)[0].split(",")) for row in stand.rows("away")]
     found["election"] = stand.run("leader-election", *preferred)
-    stand.until(lambda: {part.leader for part in stand.parts("led")} == {"b"})
+    until("b leads", lambda: {part.leader for part in stand.parts("led")} == {"b"})
     found["led"] = [re.findall(r"Leader: \S+", row) for row in stand.rows("led")]
     found["back"] = [
         re.findall(r"Elr: .*", row) for topic in ("eligible", "eligible-alone") for row in stand.rows(topic)
@@ -211,7 +211,7 @@ def test_features_are_raised_and_lowered(stand: Stand) -> Transcript:
             described = stand.run("features", "describe")[1]
             return [row.partition(" Epoch")[0] for row in described if name in row]
 
-        stand.until(lambda: rows()[0].endswith(f": {wanted}"))
+        until("the feature has its level", lambda: rows()[0].endswith(f": {wanted}"))
         return rows()
 
     def change(*args: str) -> tuple[int, list[str]]:
@@ -235,13 +235,13 @@ def test_features_are_raised_and_lowered(stand: Stand) -> Transcript:
     found["the minimum stays"] = minimum()
     every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
     found["the minimum goes"] = stand.run(*every, "--delete-config", "min.insync.replicas")
-    stand.until(lambda: not minimum())
+    until("the minimum is gone", lambda: not minimum())
     found["no downgrade"] = change("downgrade", "--feature", f"{name}=1")
     found["tried to raise"] = change("upgrade", "--feature", f"{name}=1", "--dry-run")
     found["still off"] = level(0)
     found["on"] = change("upgrade", "--feature", f"{name}=1")
     found["is on"] = level(1)
-    stand.until(lambda: bool(minimum()))
+    until("the minimum is back", lambda: bool(minimum()))
     found["the minimum is back"] = minimum()
     found["once more"] = change("upgrade", "--feature", f"{name}=1")
     found["too high"] = change("upgrade", "--feature", f"{name}=2")
@@ -266,12 +266,13 @@ def test_partitions_are_reassigned(stand: Stand) -> Transcript:
     plan = stand.plan("moved", "ca", "bac")
     found = {"generate": [ran.code, ran.lines[0], ran.lines[2], len(json.loads(ran.lines[-1])["partitions"])]}
     found["execute"] = stand.reassign("--execute", "--reassignment-json-file", plan)
-    stand.until(
+    until(
+        "the partitions have moved",
         lambda: (
             not any(
                 "still in progress" in row for row in stand.reassign("--verify", "--reassignment-json-file", plan)[1]
             )
-        )
+        ),
     )
     found["verify"] = stand.reassign("--verify", "--reassignment-json-file", plan)
     found["list"] = stand.reassign("--list")
@@ -285,13 +286,13 @@ def test_partitions_are_reassigned(stand: Stand) -> Transcript:
 @side_by_side_in_soak
 def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     topic = "throttled"
-    # Several times as much as a follower fetches at once, so the quota is exceeded long before the end.
+    # A follower fetches two of these records at once, so at the slow rate the move would take minutes.
     slow, fast = "50000", "100000000"
     stand.create(topic, "ab")
     producer = Producer(at(stand.three.bootstrap))
-    for _ in range(8):
+    for _ in range(30):
         producer.produce(topic, bytes(500_000), partition=0)
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
     plan = ("--reassignment-json-file", stand.plan(topic, "ac"))
 
     def throttles() -> dict[str, object]:
@@ -311,7 +312,10 @@ def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
 
     def settled(rate: str | None) -> object:
         # Apache Kafka answers before all of its brokers have applied a change.
-        stand.until(lambda: (f"'{rate}'" in str(throttles())) if rate else "throttled" not in str(throttles()))
+        until(
+            "the throttle has changed",
+            lambda: (f"'{rate}'" in str(throttles())) if rate else "throttled" not in str(throttles()),
+        )
         return throttles()
 
     def verify() -> object:
@@ -322,7 +326,7 @@ def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     found["again"] = stand.reassign("--execute", *plan, "--throttle", fast)
     found["still set"] = throttles()
     found["faster"] = stand.reassign("--execute", "--additional", *plan, "--throttle", fast)
-    stand.until(lambda: "still in progress" not in str(verify()))
+    until("the partition has moved", lambda: "still in progress" not in str(verify()))
     found["verify"] = verify()
     found["lifted"] = settled(None)
 
@@ -336,7 +340,7 @@ def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     found["ours is done"] = stand.strandline(*ours, *back, "--throttle", fast, "--wait")
     found["ours lifted"] = settled(None)
     stand.strandline(*ours, *back, "--throttle", fast)
-    stand.until(lambda: stand.strandline(*ours, "--verify") == "")
+    until("the move is verified", lambda: stand.strandline(*ours, "--verify") == "")
     found["ours verified"] = settled(None)
     found["rows"] = [re.findall(r"Replicas: (\S+)", row) for row in stand.rows(topic)]
     return found
@@ -351,11 +355,11 @@ def test_an_unclean_leader_is_elected(stand: Stand) -> Transcript:
     stand.stop(0)
     stand.stop(1)
     stand.start(0)
-    stand.until(lambda: "Leader: none" in stand.rows("unclean")[0])
+    until("the partition has no leader", lambda: "Leader: none" in stand.rows("unclean")[0])
     found["unclean"] = stand.run("leader-election", *unclean)
     found["led by the other"] = [re.findall(r"Leader: \S+|Isr: \S*", row) for row in stand.rows("unclean")]
     stand.start(1)
-    stand.until(lambda: not stand.topics("--describe", "--unavailable-partitions")[1])
+    until("all partitions have leaders", lambda: not stand.topics("--describe", "--unavailable-partitions")[1])
     return found
 
 
@@ -373,7 +377,7 @@ def test_configs_and_versions_of_brokers_are_described(stand: Stand) -> Transcri
             answers.append(stand.run("configs", "--describe", *of))
             return (key in str(answers[-1])) == there
 
-        stand.until(is_applied)
+        until("the config has changed", is_applied)
         return answers[-1]
 
     found = {
@@ -404,21 +408,26 @@ def test_replicas_are_verified(stand: Stand) -> Transcript:
     stand.create("same", "abc", "bca")
     fill(stand.three.bootstrap, "same", 500)
     options = ("--broker-list", stand.three.bootstrap, "--topics-include", "same", "--report-interval-ms", "500")
-    output = stand.tools.first_lines("replica-verification", *options, count=4)
-    # The first line describes the start, and the others what was verified.
-    return [re.sub(r"^.*?: ", "", row) for row in named(stand.three, "\n".join(output))[1:2]], [
-        re.findall(r"max lag is (\d+)", row) for row in output[2:]
-    ]
+    with stand.tools.running("replica-verification", *options) as output:
+        # The tool reports a lag of -1 until it has compared all replicas.
+        reports = (re.findall(r"max lag is (\d+) .* among (\d+) partitions", line) for line in output)
+        return next(report for report in reports if report)
 
 
 def test_a_broker_that_is_killed_is_seen_by_kafkas_tools(ours: Ours, tools: Tools) -> None:
     stand = Stand(ours, tools)
     stand.create("killed", "abc", "cab")
     ours.kill(2)
-    stand.until(lambda: len(stand.topics("--describe", "--topic", "killed", "--under-replicated-partitions")[1]) == 2)
+    until(
+        "both partitions lack a replica",
+        lambda: len(stand.topics("--describe", "--topic", "killed", "--under-replicated-partitions")[1]) == 2,
+    )
     assert [re.findall(r"Leader: (\S+)", row) for row in stand.rows("killed")] == [["a"], ["a"]]
     status = json.loads(stand.strandline("cluster", "status", "--json"))
     assert [broker["state"] for broker in status["brokers"]] == ["active", "active", "fenced"]
     assert status["counts"]["under_replicated"] >= 2
     ours.start(2)
-    stand.until(lambda: not stand.topics("--describe", "--topic", "killed", "--under-replicated-partitions")[1])
+    until(
+        "all replicas are in sync",
+        lambda: not stand.topics("--describe", "--topic", "killed", "--under-replicated-partitions")[1],
+    )

@@ -11,15 +11,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 import strandline as sl
 from support import chaos
 from support.copying import COPY, Copier
 from support.load import PARTITIONS, Acknowledged, Load
 from support.traffic import LOAD
-
-pytestmark = pytest.mark.alone
+from support.waiting import until
 
 SETTINGS = {**chaos.SETTINGS, "min.insync.replicas": "2", "offsets.topic.num.partitions": "3"}
 
@@ -99,10 +96,12 @@ def test_copies_are_whole_while_a_broker_dies(tmp_path: Path) -> None:
         makes: list[Callable[[], sl.Cluster]] = [cluster.fork, snapshot]
         try:
             for broker, make in zip(cluster.brokers, makes, strict=False):
-                count = copier.results.count
-                while copier.results.count < count + 100:
-                    assert not writer.load.failed + copier.failed
-                    writer.ending.wait(0.01)
+                count = copier.results.count + 100
+                until(
+                    "more is copied",
+                    lambda count=count: copier.results.count >= count or writer.load.failed + copier.failed,
+                )
+                assert not writer.load.failed + copier.failed
                 with dying(broker, dice.random() / 20):
                     before = writer.acknowledged()
                     copy = make()

@@ -14,6 +14,7 @@ import pytest
 import strandline as sl
 from support.three import KafkaCluster
 from support.topics import create
+from support.waiting import until
 from support.workers import read_by_workers, three_workers
 
 PARTITIONS = 6
@@ -83,8 +84,10 @@ class Restart:
 
     async def is_near(self) -> None:
         """Wait until all other clients wait for the stop."""
-        while self.stop.n_waiting < self.stop.parties - 1 and not self.stop.broken:
-            await asyncio.sleep(0.01)
+        barrier = self.stop
+        await asyncio.to_thread(
+            until, "the others wait", lambda: barrier.n_waiting >= barrier.parties - 1 or barrier.broken
+        )
 
     def run(self, client: Callable[["Restart"], None]) -> None:
         """Run a client. If it fails, the others must not wait for it."""
@@ -153,7 +156,7 @@ def awaits(three: KafkaCluster, restart: Restart) -> None:
                 await asyncio.gather(*sends)
                 read: dict[int, list[int]] = {}
                 while sum(map(len, read.values())) < 6_000:
-                    for message in await consumer.poll(timeout=30):
+                    for message in await consumer.poll(timeout=60):
                         read.setdefault(message.partition, []).append(int(message.value or b""))
                 assert read == {p: list(range(p, 6_000, PARTITIONS)) for p in range(PARTITIONS)}
                 await consumer.commit()

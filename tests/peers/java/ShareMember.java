@@ -22,7 +22,7 @@ import org.apache.kafka.common.serialization.StringDeserializer;
  * </ul>
  */
 public final class ShareMember {
-    private static final Duration PATIENCE = Duration.ofSeconds(30);
+    private static final Duration PATIENCE = Duration.ofSeconds(60);
 
     private final KafkaShareConsumer<String, String> consumer;
     private final Map<String, ConsumerRecord<String, String>> records = new LinkedHashMap<>();

@@ -78,7 +78,7 @@ def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str) -> Transcri
         producer.produce(topic, json.dumps(value), (n).to_bytes(8, "big"), timestamp=FIRST)
     producer.produce(topic, b'{"carrier": ', b"short", timestamp=FIRST)
     producer.produce(topic, None, None, timestamp=FIRST)
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
     client = sl.connect(bootstrap)
     scanned = client.topic(topic)
     inferred = scanned.scan(value="json", errors="column", columns=["offset", "value"])
@@ -102,7 +102,7 @@ def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
     before = client.topic(topic).scan(columns=["offset", "value"])
     admin = AdminClient(at(bootstrap))
     for future in admin.delete_records([TopicPartition(topic, 0, 8)]).values():
-        future.result(20)
+        future.result(60)
     found = []
     for read in (before.to_pyarrow, before.count):
         try:

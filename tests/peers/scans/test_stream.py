@@ -40,7 +40,7 @@ def test_a_group_continues_at_its_committed_offsets(bootstrap: str) -> Transcrip
 
     def committed() -> list[int]:
         consumer = Consumer({**at(bootstrap), "group.id": "stream-group"})
-        offsets = consumer.committed([TopicPartition(topic, partition) for partition in range(2)], timeout=20)
+        offsets = consumer.committed([TopicPartition(topic, partition) for partition in range(2)], timeout=60)
         consumer.close()
         return [found.offset for found in offsets]
 
@@ -57,8 +57,8 @@ def test_a_group_continues_at_its_committed_offsets(bootstrap: str) -> Transcrip
     seen.append(committed())
     with client.topic(topic).stream("latest", **options) as stream:
         seen.append(read(stream, 5))
-        while stream.poll(timeout=0.1) is not None:
-            pass
+        # The request for a further batch commits the last one.
+        assert stream.poll(timeout=0.1) is None
     seen.append(committed())
     client.close()
     return seen
@@ -70,9 +70,8 @@ def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
     fill(bootstrap, topic, 20)
     client = sl.connect(bootstrap, metadata_max_age_ms=100)
     found: list[object] = []
-    with client.topic(topic).stream(5, columns=["offset"], max_wait=0) as stream:
-        while stream.poll(timeout=0.05) is not None:
-            pass
+    with client.topic(topic).stream(5, columns=["partition", "offset"], max_wait=0) as stream:
+        read(stream, 15)
         client.topic(topic).delete()
         try:
             next(stream)

@@ -1,7 +1,6 @@
 """Delegation tokens: Kafka's tool, Java's clients and ours do the same with Apache Kafka and with our broker."""
 
 import re
-import time
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -11,6 +10,7 @@ import pytest
 import strandline as sl
 from support.secure import LOGIN, TOKEN_SECRET, SecureBroker
 from support.tools import Ran, Tools
+from support.waiting import until
 
 
 @dataclass(frozen=True)
@@ -43,18 +43,18 @@ class Secure:
         """Return our admin client with the same configuration."""
         return sl.Admin(self.server.at("SASL_PLAINTEXT"), config=config)
 
-    def wait_until(self, hmac: str, *, exists: bool) -> None:
+    def until_applied(self, hmac: str, *, exists: bool) -> None:
         """Wait until a change of a token is complete: Apache Kafka answers before its nodes have applied it."""
         app, stranger = self.admin(self.config("app")), self.admin(self.config("stranger"))
-        deadline = time.monotonic() + 30
-        while True:
+
+        def is_applied() -> bool:
             # The controller answers the first request, and the broker the second one.
             with pytest.raises(sl.KafkaError) as refused:
                 stranger.renew_delegation_token(hmac)
             is_missing = isinstance(refused.value, sl.errors.DelegationTokenNotFoundError)
-            if [not is_missing, hmac in [token.hmac for token in app.describe_delegation_tokens()]] == [exists] * 2:
-                return
-            assert time.monotonic() < deadline, refused.value
+            return [not is_missing, hmac in [token.hmac for token in app.describe_delegation_tokens()]] == [exists] * 2
+
+        until("the change of the token is applied", is_applied)
 
 
 @pytest.fixture(scope="module", params=["kafka", "strandline"])
@@ -71,7 +71,6 @@ def created(ran: Ran) -> tuple[str, str]:
     return found[1], found[2]
 
 
-@pytest.mark.long
 def test_kafkas_tool_manages_tokens(secure: Secure) -> None:
     def tokens(user: str, *args: str) -> Ran:
         return secure.java("delegation-tokens", secure.config(user), *args)
@@ -80,7 +79,7 @@ def test_kafkas_tool_manages_tokens(secure: Secure) -> None:
     name, hmac = created(tokens("app", *create, "-1", "--renewer-principal", "User:other"))
     own, own_hmac = created(tokens("app", *create, "3600000"))
     for created_hmac in (hmac, own_hmac):
-        secure.wait_until(created_hmac, exists=True)
+        secure.until_applied(created_hmac, exists=True)
     listed = tokens("other", "--describe", "--owner-principal", "User:app").ok().out
     # Without an authorizer everyone may list all tokens.
     assert "Total number of tokens : 2" in listed
@@ -97,7 +96,7 @@ def test_kafkas_tool_manages_tokens(secure: Secure) -> None:
         assert error in ran.err, ran.err
     assert "Completed expire" in tokens("app", *expire, hmac).ok().out
     assert "Completed expire" in tokens("app", *expire, own_hmac).ok().out
-    secure.wait_until(own_hmac, exists=False)
+    secure.until_applied(own_hmac, exists=False)
     assert own not in tokens("app", "--describe", "--owner-principal", "User:app").ok().out
 
 
@@ -106,7 +105,7 @@ def test_clients_log_in_with_a_token(secure: Secure) -> None:
     if "flights" not in app.list_topics():
         app.create_topic("flights")
     token = app.create_delegation_token()
-    secure.wait_until(token.hmac, exists=True)
+    secure.until_applied(token.hmac, exists=True)
     config = secure.config(token.token_id, token.hmac, is_token=True)
     assert "flights" in secure.java("topics", config, "--list").ok().lines
     ours = secure.admin(config)
@@ -117,7 +116,7 @@ def test_clients_log_in_with_a_token(secure: Secure) -> None:
     refused = secure.java("delegation-tokens", config, "--create", "--max-life-time-period", "-1")
     assert "Delegation Token requests are not allowed" in refused.err
     app.expire_delegation_token(token)
-    secure.wait_until(token.hmac, exists=False)
+    secure.until_applied(token.hmac, exists=False)
     with pytest.raises(sl.errors.SaslAuthenticationFailedError):
         secure.admin(config).list_topics()
 
@@ -130,14 +129,14 @@ def test_our_client_manages_tokens(secure: Secure) -> None:
         timedelta(days=1),
         timedelta(days=2),
     )
-    secure.wait_until(token.hmac, exists=True)
+    secure.until_applied(token.hmac, exists=True)
     assert token in other.describe_delegation_tokens()
     assert app.describe_delegation_tokens(["User:nobody"]) == []
     assert token.issued < other.renew_delegation_token(token, "1h") < token.expires
     assert other.renew_delegation_token(token, "30d") < token.renewable_until
     assert app.expire_delegation_token(token, "30d") == token.renewable_until
     app.expire_delegation_token(token)
-    secure.wait_until(token.hmac, exists=False)
+    secure.until_applied(token.hmac, exists=False)
     with pytest.raises(sl.errors.DelegationTokenNotFoundError):
         app.expire_delegation_token(token)
     plain = sl.Admin(secure.server.at("PLAINTEXT"))
@@ -148,7 +147,7 @@ def test_our_client_manages_tokens(secure: Secure) -> None:
 def test_the_metadata_has_kafkas_records(secure: Secure) -> None:
     app = secure.admin(secure.config("app"))
     token = app.create_delegation_token(["User:other"])
-    secure.wait_until(token.hmac, exists=True)
+    secure.until_applied(token.hmac, exists=True)
     app.expire_delegation_token(token)
     log = secure.server.broker.data_dir / "__cluster_metadata-0" / "00000000000000000000.log"
     dumped = secure.tools.java("dump-log", "--cluster-metadata-decoder", "--files", str(log)).ok().out

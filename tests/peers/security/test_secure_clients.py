@@ -32,10 +32,10 @@ def values(cluster: sl.Cluster, topic: str) -> list[bytes | None]:
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 def test_librdkafka_logs_in(secure: sl.Cluster, mechanism: str) -> None:
     producer = confluent_kafka.Producer(
-        {**secure.client_config(style="librdkafka"), "sasl.mechanism": mechanism, "message.timeout.ms": 15_000}
+        {**secure.client_config(style="librdkafka"), "sasl.mechanism": mechanism, "message.timeout.ms": 60_000}
     )
     producer.produce("librdkafka", mechanism)
-    assert producer.flush(30) == 0
+    assert producer.flush(60) == 0
     assert mechanism.encode() in values(secure, "librdkafka")
 
 
@@ -54,7 +54,7 @@ def test_aiokafka_logs_in(secure: sl.Cluster, mechanism: str) -> None:
         async with aiokafka.AIOKafkaProducer(**config) as producer:
             await producer.send_and_wait("aiokafka", mechanism.encode())
 
-    asyncio.run(asyncio.wait_for(send(), 30))
+    asyncio.run(asyncio.wait_for(send(), 60))
     assert mechanism.encode() in values(secure, "aiokafka")
 
 
@@ -62,7 +62,7 @@ def test_aiokafka_logs_in(secure: sl.Cluster, mechanism: str) -> None:
 def test_kafka_python_logs_in(secure: sl.Cluster, mechanism: str) -> None:
     config = {**secure.client_config(style="kafka-python"), "sasl_mechanism": mechanism}
     producer = kafka_python.KafkaProducer(**config)
-    producer.send("kafka-python", mechanism.encode()).get(30)
+    producer.send("kafka-python", mechanism.encode()).get(60)
     producer.close()
     assert mechanism.encode() in values(secure, "kafka-python")
 
@@ -81,7 +81,7 @@ def test_javas_tools_log_in_and_manage_users(secure: sl.Cluster, tools: Tools, t
     secret = "SCRAM-SHA-256=[iterations=8192,password=alice-secret]"
     tools.java("configs", *to, own, "--alter", "--add-config", secret, *user).ok()
     admin = confluent_kafka.admin.AdminClient(secure.client_config(style="librdkafka"))
-    described = admin.describe_user_scram_credentials(["alice"])["alice"].result(30)
+    described = admin.describe_user_scram_credentials(["alice"])["alice"].result(60)
     assert [info.iterations for info in described.scram_credential_infos] == [8192]
     login = 'org.apache.kafka.common.security.scram.ScramLoginModule required username="alice" password="alice-secret";'
     alice = file("alice.properties", {**config, "sasl.mechanism": "SCRAM-SHA-256", "sasl.jaas.config": login})

@@ -7,6 +7,7 @@ import pytest
 
 import strandline as sl
 from support.secure import STORE, SecureBroker, run, sentence
+from support.waiting import until
 
 
 @pytest.fixture
@@ -22,17 +23,18 @@ def passes(kafka: SecureBroker, listener: str, **security: Any) -> None:
         if topic not in client.admin().list_topics():
             client.create_topic(topic)
         with client.producer() as producer:
-            offset = producer.send(topic, "hello").result(30).offset
+            offset = producer.send(topic, "hello").result(60).offset
         with client.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
             assert [message.offset for message in consumer if message.value == b"hello"][-1] == offset
 
 
 def refused(kafka: SecureBroker, listener: str, **security: Any) -> str:
-    """Return the error of the first request, which must come at once."""
-    began = time.monotonic()
-    with sl.connect(kafka.at(listener), **security) as client, pytest.raises(sl.KafkaError) as error:
+    """Return the error of the first request. A client that retried it would hang, because its timeout is a day."""
+    with (
+        sl.connect(kafka.at(listener), default_api_timeout_ms=86_400_000, **security) as client,
+        pytest.raises(sl.KafkaError) as error,
+    ):
         client.admin().list_topics()
-    assert time.monotonic() - began < 10, "it was retried"
     return f"{type(error.value).__name__}: {sentence(error.value)}"
 
 
@@ -111,12 +113,11 @@ def test_a_session_with_an_end_is_renewed_on_the_same_connection(kafka: SecureBr
     with sl.connect(kafka.at("SHORT"), security_protocol="SASL_PLAINTEXT", **login()) as client:
         client.create_topic("renewed")
         with client.producer(linger_ms=0, retries=0, enable_idempotence=False) as producer:
-            began, sent = time.monotonic(), 0
-            # Longer than two sessions. Without retries a closed connection would be an error.
-            while time.monotonic() - began < 3.5:
-                producer.send("renewed", "x").result(30)
-                sent += 1
-    assert sent > 10
+            # The broker ends sessions by its own clock. The sends go on for more than two sessions, however many they
+            # are. Without retries a closed connection would be an error.
+            producer.send("renewed", "x").result(60)
+            end = time.monotonic() + 3.5
+            until("two sessions are over", lambda: producer.send("renewed", "x").result(60) and time.monotonic() > end)
 
 
 def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:

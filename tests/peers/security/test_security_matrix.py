@@ -15,7 +15,7 @@ from confluent_kafka.admin import (
 from support.logins import CLIENTS, PASSED, Login
 from support.secure import SecureBroker
 from support.tools import Tools
-from support.topics import at, create, wake_groups
+from support.topics import at, create, until_applied, wake_groups
 
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
@@ -31,7 +31,8 @@ def prepare(broker: SecureBroker) -> None:
     kinds = (ResourceType.TOPIC, ResourceType.GROUP)
     entries = [AclBinding(kind, "secret", ResourcePatternType.LITERAL, *own) for kind in kinds]
     for future in admin.create_acls(entries).values():
-        future.result(30)
+        future.result(60)
+    until_applied(plain)
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ def send(broker: Broker, topic: str, batches: list[list[tuple[str, str | None]]]
         producer = Producer({**at(broker.bootstrap), "linger.ms": 1000, **settings})
         for key, value in pairs:
             producer.produce(topic, key=key, value=value, partition=0, timestamp=start + 2000 * n)
-        assert producer.flush(30) == 0
+        assert producer.flush(60) == 0
 
 
 def rows(broker: Broker, topic: str) -> list[Row]:
@@ -29,7 +29,7 @@ def rows(broker: Broker, topic: str) -> list[Row]:
     consumer.assign([TopicPartition(topic, 0, 0)])
     found: list[Row] = []
     while True:
-        message = consumer.poll(30)
+        message = consumer.poll(60)
         assert message is not None, "the partition has no end"
         if error := message.error():
             assert error.code() == KafkaError._PARTITION_EOF, error
@@ -93,5 +93,6 @@ def test_tombstones_are_removed_after_delete_retention_ms(broker: Broker, tools:
     # The first run that finds a tombstone always keeps it. The next run may remove it.
     send(broker, topic, [[("more", "1")], [("other", "2")]], TIME + 10_000)
     second = wait_for(broker, topic, lambda found: all(key != "gone" for key, _, _ in found))
-    return [first, second]
+    until_cleaned_to(broker, topic, 6)
     dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration"))
+    return [first, second]

@@ -48,7 +48,7 @@ def furnish(kafka: Broker) -> list[str]:
     fill(kafka.bootstrap, topics[-1], 20)
     admin = AdminClient(at(kafka.bootstrap))
     for future in admin.delete_records([TopicPartition("dir-cut", 0, 8)]).values():
-        future.result(20)
+        future.result(60)
     wake_groups(kafka.bootstrap)
     consumer = Consumer({**at(kafka.bootstrap), "group.id": "dir"})
     consumer.commit(offsets=[TopicPartition("dir-zstd", n, 5 + n, metadata="here") for n in (0, 1)], asynchronous=False)

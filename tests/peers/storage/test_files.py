@@ -86,7 +86,7 @@ def test_groups_are_kept_in_kafkas_record_format(broker: Broker, tools: Tools) -
     consumer.commit(offsets=[TopicPartition(topic, 1, 7, metadata="a note")], asynchronous=False)
     consumer.close()
     admin = AdminClient(at(broker.bootstrap))
-    admin.delete_consumer_groups(["file-groups"])["file-groups"].result(20)
+    admin.delete_consumer_groups(["file-groups"])["file-groups"].result(60)
     logs = [path for path in broker.data_dir.glob("__consumer_offsets-*/*.log") if path.stat().st_size]
     (log,) = [path for path in logs if b"file-groups" in path.read_bytes()]
     lines = dump(tools, log, options=("--offsets-decoder",))

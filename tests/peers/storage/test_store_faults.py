@@ -2,9 +2,9 @@
 
 import json
 import random
-import time
 import warnings
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -177,16 +177,17 @@ def test_a_queue_gets_new_records_while_the_store_holds_up_old_ones(cluster: sl.
     send(cluster, range(40))
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
     proxy.fail(Fault.HANGS)
-    cluster.admin().alter_configs(all_brokers=True, set={"remote.fetch.max.wait.ms": 20_000})
+    cluster.admin().alter_configs(all_brokers=True, set={"remote.fetch.max.wait.ms": 3_600_000})
     cluster.create_topic("live")
     with cluster.producer() as producer:
         producer.send("live", "new")
-    topics: list[str] = []
-    began = time.monotonic()
-    cluster.queue(TOPIC, "live", group_id="workers", idle_timeout=1).run(lambda job: topics.append(job.topic))
-    assert proxy.faults[Fault.HANGS] > 0
-    assert topics == ["live"]
-    assert time.monotonic() - began < 15
+    # The store hangs until the test ends, so the job can only come if it does not wait for the old records.
+    with cluster.queue(TOPIC, "live", group_id="workers") as queue:
+        job = queue.next(timeout=60)
+        assert job is not None
+        assert job.topic == "live"
+        job.accept()
+        until("the store holds up a request", lambda: proxy.faults[Fault.HANGS])
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
@@ -197,9 +198,14 @@ def test_a_broker_ends_while_a_table_waits_for_old_records(cluster: sl.Cluster, 
     proxy.choose = lambda _method, path: Fault.HANGS if "/0/00000000" in path else Fault.NONE
     cluster.admin().alter_configs(topic=TOPIC, set={"iceberg.mode": "json"})
     until("the table needs remote records", lambda: proxy.faults[Fault.HANGS])
-    began = time.monotonic()
-    getattr(cluster.brokers[0], end)()
-    assert time.monotonic() - began < 15
+    # The store hangs until the broker has ended.
+    with ThreadPoolExecutor(1) as pool:
+        ending = pool.submit(getattr(cluster.brokers[0], end))
+        try:
+            until("the broker has ended", ending.done)
+        finally:
+            proxy.recover()
+        ending.result()
 
 
 def test_no_reader_takes_the_empty_response_of_a_slow_store_for_the_end(cluster: sl.Cluster, proxy: StoreProxy) -> None:

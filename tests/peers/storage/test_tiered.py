@@ -64,19 +64,19 @@ def test_librdkafka_reads_committed_records_and_by_time(cluster: sl.Cluster) -> 
     def read(start: TopicPartition) -> list[int]:
         consumer.assign([start])
         keys = []
-        while (message := consumer.poll(30)) is not None and message.error() is None:
+        while (message := consumer.poll(60)) is not None and message.error() is None:
             keys.append(int(message.key()))
         return keys
 
     assert read(TopicPartition(TOPIC, 0, 0)) == [*range(500), *range(600, COUNT)]
-    (found,) = consumer.offsets_for_times([TopicPartition(TOPIC, 0, FIRST + 1_000)], 30)
+    (found,) = consumer.offsets_for_times([TopicPartition(TOPIC, 0, FIRST + 1_000)], 60)
     assert read(found) == list(range(1_000, COUNT))
     consumer.close()
 
 
 def test_javas_consumer_and_tools(cluster: sl.Cluster, tools: Tools) -> None:
     server = ("--bootstrap-server", cluster.bootstrap_servers)
-    options = ("--topic", TOPIC, "--from-beginning", "--timeout-ms", "10000", "--isolation-level", "read_committed")
+    options = ("--topic", TOPIC, "--from-beginning", "--timeout-ms", "60000", "--isolation-level", "read_committed")
     form = ("--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
     done = tools.java("console-consumer", *server, *options, *form, "--max-messages", str(COUNT - 100)).ok()
     assert [int(line) for line in done.lines] == [*range(500), *range(600, COUNT)]
@@ -152,7 +152,7 @@ def test_readers_of_old_records_need_bounded_memory_and_disk(s3: Seaweed, tmp_pa
         until("all closed segments have left the disk", lambda: len(list(broker.data_dir.glob("large-0/*.log"))) == 1)
         consumer, before = Consumer({**at(broker.bootstrap), "group.id": "c"}), resident()
         consumer.assign([TopicPartition("large", 0, 0)])
-        samples = [(len(consumer.consume(20, 30)), resident() - before, cached()) for _ in range(count // 20)]
+        samples = [(len(consumer.consume(20, 60)), resident() - before, cached()) for _ in range(count // 20)]
         consumer.close()
     finally:
         broker.stop()

@@ -1,13 +1,13 @@
 """The metrics that clients push to brokers: Kafka's tools for subscriptions, and the clients of other projects."""
 
-import threading
-
 import polars as pl
 from confluent_kafka import Producer
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
-from support.tools import Tools, result
+from support.polling import settled
+from support.tools import Tools
+from support.topics import applied
 
 TOPIC = "flights"
 
@@ -23,11 +23,11 @@ def by_name(answer: tuple[int, list[str]], header: str = "") -> tuple[int, list[
 @side_by_side
 def test_client_metrics_command(bootstrap: str, tools: Tools) -> Transcript:
     def subscriptions(*args: str) -> tuple[int, list[str]]:
-        return result(tools.java("client-metrics", "--bootstrap-server", bootstrap, *args))
+        return applied(bootstrap, tools, "client-metrics", *args)
 
     def configs(*args: str) -> tuple[int, list[str]]:
         named = ("--entity-type", "client-metrics", "--entity-name", "jm-configs")
-        return result(tools.java("configs", "--bootstrap-server", bootstrap, *args, *named))
+        return applied(bootstrap, tools, "configs", *args, *named)
 
     def alter(*args: str) -> tuple[int, list[str]]:
         return subscriptions("--alter", "--name", "jm", *args)
@@ -66,9 +66,8 @@ def test_clients_push_what_a_subscription_asks_for(tools: Tools) -> None:
         cluster.create_topic(TOPIC)
         clients = ("billing", "other")
         producers = [Producer({"bootstrap.servers": where[1], "client.id": client}) for client in clients]
-        size = ("--num-records", "3000", "--throughput", "300", "--record-size", "10")
-        perf = threading.Thread(target=tools.java, args=("producer-perf", "--topic", TOPIC, *size, *where))
-        perf.start()
+        # It writes until it is killed.
+        size = ("--num-records", "1000000", "--throughput", "50", "--record-size", "10")
 
         def pushed() -> pl.DataFrame:
             for producer in producers:
@@ -77,13 +76,15 @@ def test_clients_push_what_a_subscription_asks_for(tools: Tools) -> None:
             values = cluster.metrics().to_polars()
             return values.filter(pl.col("name").is_in(["strandline_client_info", "strandline_client_gauge"]))
 
-        # The test's timeout ends this.
-        while (frame := pushed().filter(pl.col("metric").is_not_null()))["client_id"].n_unique() < 2:
-            pass
+        with tools.running("producer-perf", "--topic", TOPIC, *size, *where):
+            frame = settled(
+                "two clients have pushed metrics",
+                lambda: pushed().filter(pl.col("metric").is_not_null()),
+                lambda frame: frame["client_id"].n_unique() >= 2,
+            )
+            infos = pushed().filter(name="strandline_client_info").select("client_id", "software").iter_rows()
         assert set(frame["client_id"]) == {"billing", "perf-producer-client"}
         assert all(metric.startswith("org.apache.kafka.") for metric in frame["metric"])
-        infos = pushed().filter(name="strandline_client_info").select("client_id", "software").iter_rows()
         libraries = {client: software.split(" ")[0] for client, software in infos}
         assert libraries["billing"] == "confluent-kafka-python"
         assert libraries["perf-producer-client"] == "apache-kafka-java"
-        perf.join()

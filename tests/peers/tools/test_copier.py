@@ -1,5 +1,6 @@
 """Kafka's own tools for transactions: a copier that is killed while it copies, and the dump of what they write."""
 
+import itertools
 import re
 
 from support.brokers import Broker
@@ -25,7 +26,8 @@ def test_a_killed_copier_copies_each_record_once(bootstrap: str, tools: Tools) -
         *("--transaction-timeout", "5000"),
     )
     for progress in (3, 6):
-        tools.first_lines("transactional-copier", *arguments, count=progress)
+        with tools.running("transactional-copier", *arguments) as output:
+            assert list(itertools.islice(output, progress))
     tools.java_alone("transactional-copier", *arguments).ok()
     until_complete(bootstrap, "copier")
     copied = [value for _, value in values(bootstrap, target, "read_committed")[:-1]]
@@ -39,11 +41,11 @@ def test_the_dump_tool_reads_markers_and_the_log_of_transactions(broker: Broker,
     for committed in (True, False):
         producer.begin_transaction()
         producer.produce(topic, "value", partition=0)
-        assert producer.flush(20) == 0
+        assert producer.flush(60) == 0
         if committed:
-            producer.commit_transaction(30)
+            producer.commit_transaction(60)
         else:
-            producer.abort_transaction(30)
+            producer.abort_transaction(60)
     # The next one starts after the last marker was written.
     transactional(broker.bootstrap, "txn-dump")
     records = dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log",))

@@ -6,10 +6,12 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from support.brokers import free_port, start_kafka, strandline_binary
 from support.compare import Transcript, side_by_side
+from support.polling import settled
 from support.topics import at, create, fill, wake_groups
 
 
@@ -26,15 +28,6 @@ def plain(text: str) -> str:
     text = re.sub(r"127\.0\.0\.1:\d+", "ADDRESS", text)
     text = re.sub(r"(broker|controller) \d+", r"\1 ID", text, flags=re.IGNORECASE)
     return re.sub(r"for \d+ s,", "for TIME,", text)
-
-
-def until(bootstrap: str, code: str, *args: str) -> tuple[int, list[list[str]]]:
-    """Return the findings once one of them has this code."""
-    for _ in range(20):
-        found = examined(bootstrap, *args)
-        if code in {row[1] for row in found[1]}:
-            return found
-    raise AssertionError(f"no {code} in {found}")
 
 
 @side_by_side
@@ -72,15 +65,20 @@ def test_groups(bootstrap: str) -> Transcript:
 def test_an_open_transaction(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "doctor-open")
     producer = Producer({**at(bootstrap), "transactional.id": "doctor-billing", "linger.ms": 0})
-    producer.init_transactions(30)
+    producer.init_transactions(60)
     producer.begin_transaction()
     producer.produce(topic, "open")
-    assert producer.flush(20) == 0
-    found = until(bootstrap, "open-transaction", "--topic", topic)
-    producer.abort_transaction(30)
+    assert producer.flush(60) == 0
+    found = settled(
+        "the transaction is found",
+        lambda: examined(bootstrap, "--topic", topic),
+        lambda found: "open-transaction" in {row[1] for row in found[1]},
+    )
+    producer.abort_transaction(60)
     return found
 
 
+@pytest.mark.peer
 def test_an_advertised_address_that_this_host_cannot_reach(tmp_path: Path) -> None:
     """`tests/rust/doctor.rs` has the same test with our broker."""
     nowhere = f"127.0.0.1:{free_port()}"

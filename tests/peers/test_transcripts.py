@@ -1,0 +1,62 @@
+"""The stored transcripts of Apache Kafka, and the comparison with them."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from support.compare import TRANSCRIPTS, WRITE, check, transcript_path
+
+# What differs between runs or machines. The records of the scenarios have timestamps of the year 2020.
+VOLATILE = {
+    "a port": r"(127\.0\.0\.1|localhost):\d",
+    "an absolute path": r"/(tmp|var|home|Users|root)/|pytest-",
+    "a recent date": r"\b20(2[1-9]|[3-9]\d)-\d\d-\d\d",
+    "a recent timestamp": r"\b(1[7-9]|2\d)\d{11}\b",
+    "a UUID": r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b",
+}
+
+
+def test_each_scenario_has_a_transcript_and_each_transcript_a_scenario() -> None:
+    scenario = re.compile(r"^@side_by_side\w*\ndef (\w+)", re.MULTILINE)
+    expected = [
+        transcript_path(file, name)
+        for file in TRANSCRIPTS.parent.rglob("test_*.py")
+        for name in scenario.findall(file.read_text(encoding="utf-8"))
+    ]
+    assert sorted(path for path in TRANSCRIPTS.rglob("*") if path.is_file()) == sorted(expected)
+
+
+def test_no_transcript_holds_what_changes_between_runs() -> None:
+    found = [
+        f"{path.relative_to(TRANSCRIPTS)} has {what}: {match[0]}"
+        for path in TRANSCRIPTS.rglob("*.json")
+        for what, pattern in VOLATILE.items()
+        if (match := re.search(pattern, path.read_text(encoding="utf-8")))
+    ]
+    assert found == []
+
+
+def test_only_apache_kafka_writes_a_transcript(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "stored.json"
+    for side, variable in [("kafka", ""), ("strandline", ""), ("strandline", "write")]:
+        monkeypatch.setenv(WRITE, variable)
+        with pytest.raises(pytest.fail.Exception, match="is missing"):
+            check([1], side, path, tmp_path)
+    check([1], "kafka", path, tmp_path)
+    check((1,), "strandline", path, tmp_path)
+    with pytest.raises(pytest.fail.Exception, match="differ"):
+        check([True], "strandline", path, tmp_path)
+    assert json.loads(path.read_text()) == [1]
+
+
+def test_the_digest_of_a_large_list_covers_each_item(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path, rows = tmp_path / "stored.json", [f"row {number}" for number in range(1000)]
+    monkeypatch.setenv(WRITE, "write")
+    check({"rows": rows}, "kafka", path, tmp_path)
+    assert path.stat().st_size < 200
+    rows[500] = "changed"
+    with pytest.raises(pytest.fail.Exception, match="sha256"):
+        check({"rows": rows}, "strandline", path, tmp_path)
+    assert json.loads((tmp_path / "transcript.json").read_text()) == {"rows": rows}
