@@ -112,12 +112,13 @@ class Reader:
         self.failed: list[str] = []
         self.wanted: int | None = None
         self.closed = False
+        self.is_committing = False
         self.consumer = confluent_kafka.Consumer(
             {
                 "bootstrap.servers": bootstrap,
                 "group.id": "reads-along",
                 "auto.offset.reset": "earliest",
-                "auto.commit.interval.ms": 100,
+                "enable.auto.commit": False,
                 "reconnect.backoff.ms": 5,
                 "reconnect.backoff.max.ms": 50,
                 "on_commit": self._on_commit,
@@ -136,17 +137,23 @@ class Reader:
         self.failed.append("the group has removed the reader")
 
     def _on_commit(self, error: object, committed: list[confluent_kafka.TopicPartition]) -> None:
+        self.is_committing = False
         for partition in committed if error is None else []:
             if partition.error is None and partition.offset >= 0:
                 self.committed[partition.topic, partition.partition] = partition.offset
 
     def _read(self) -> None:
         while not self.failed and (self.wanted is None or self.count < self.wanted):
-            for message in self.consumer.consume(1000, timeout=0.1):
+            messages = self.consumer.consume(1000, timeout=0.1)
+            for message in messages:
                 if message.error() is not None:
                     self.failed.append(f"the reader was told: {message.error()}")
                 else:
                     self._take((message.topic(), message.partition()), message.offset(), number_of(message))
+            # Commits at a fixed rate would pile up in front of the heartbeats if the brokers are slow.
+            if messages and not self.is_committing:
+                self.is_committing = True
+                self.consumer.commit(asynchronous=True)
 
     def _take(self, place: tuple[str, int], offset: int, number: int) -> None:
         expected = self.expected[place]
