@@ -17,11 +17,11 @@ import strandline as sl
 from support import chaos
 from support.brokers import Missing
 from support.nodes import Nodes, Ours
-from support.soak import IS_SOAK
+from support.soak import IS_SOAK, LENGTHY
 from support.traffic import LOAD, traffic
 from support.waiting import until
 
-pytestmark = [pytest.mark.peer, pytest.mark.soak]
+pytestmark = [pytest.mark.peer, pytest.mark.soak, pytest.mark.timeout(LENGTHY)]
 
 # Each step is a node, whether it runs the new release afterwards, and whether the active controller is killed then.
 SHORT = [(0, True, False), (1, True, True), (2, True, False)]
@@ -78,7 +78,7 @@ def test_an_upgrade_node_by_node_loses_nothing_and_causes_no_client_errors(tmp_p
     with chaos.running(tmp_path, Released, {"broker.session.timeout.ms": "6000"}) as nodes:
         chaos.create(nodes)
         with working(nodes) as (jobs, messages):
-            with traffic(nodes, tmp_path, dice, copies=True, rate=300) as going:
+            with traffic(nodes, tmp_path, dice, copies=True) as going:
                 for number, is_upgraded, kills in LONG if IS_SOAK else SHORT:
                     node = nodes.all[number]
                     node.stop()

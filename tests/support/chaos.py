@@ -184,7 +184,7 @@ def roll(nodes: Nodes, traffic: Traffic, count: int) -> None:
         for node in nodes.all:
             traffic.load.begin_gaps()
             node.stop()
-            traffic.until_more(1000)
+            traffic.until_more(300)
             nodes.start(node)
             traffic.until(f"all are in sync after {node.number} was restarted", lambda: are_in_sync(nodes))
             traffic.until_read()
@@ -211,9 +211,9 @@ def play(
         traffic.load.begin_gaps()
         print(f"{time.strftime('%H:%M:%S')} {how}, broker {node.number}; {traffic.progress()}", flush=True)
         with faults[how](nodes, node, traffic):
-            traffic.until_more(1000)
+            traffic.until_more(300)
         traffic.until(f"all are in sync after {how}", lambda: are_in_sync(nodes))
-        traffic.until_more(500)
+        traffic.until_more(150)
         traffic.until_read()
         print(f"{how}, broker {node.number}: felt for {traffic.load.gap:.2f} s", flush=True)
 

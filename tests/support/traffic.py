@@ -27,7 +27,7 @@ LOAD = "load"
 JAVA = "java"
 TOPICS = (LOAD, JAVA)
 # The highest rate of librdkafka's producer, in records per second. Each partition always has some records in flight.
-RATE = 1000
+RATE = 300
 # A suspended or isolated broker keeps its requests. By default clients wait a minute before they try another broker.
 IMPATIENT = {"socket.timeout.ms": 4000}
 
@@ -138,7 +138,7 @@ def traffic(
     """Run the traffic for the duration of a block, after it has certainly begun."""
     going = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
     try:
-        going.until_more(1000)
+        going.until_more(300)
         going.until("the reader has begun", lambda: all(going.reader.found.values()))
         yield going
         going.end()

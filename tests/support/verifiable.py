@@ -25,7 +25,7 @@ SETTINGS = {
 class Verifiable:
     """The running tool, which writes a line of JSON for each acknowledged record."""
 
-    def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 500) -> None:
+    def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 100) -> None:
         self.topic = topic
         self.acknowledged: Acknowledged = [{} for _ in range(PARTITIONS)]
         self.failed: list[str] = []

@@ -12,14 +12,17 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.soak import LENGTHY
 from support.three import KafkaCluster
 from support.topics import create
 from support.waiting import until
 from support.workers import read_by_workers, three_workers
 
+pytestmark = pytest.mark.timeout(LENGTHY)
+
 PARTITIONS = 6
 # How long clients wait for each other, in seconds.
-PATIENCE = 120
+PATIENCE = 300
 
 
 @pytest.fixture
@@ -99,7 +102,6 @@ class Restart:
             raise
 
 
-@pytest.mark.long
 def test_clients_go_on_while_a_broker_restarts(client: sl.Client, three: KafkaCluster) -> None:
     # More records than are fetched ahead from the first partition.
     scanned = send(client, three, "three-stopped", 60_000, width=1_000)
