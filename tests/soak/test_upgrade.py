@@ -17,11 +17,11 @@ import strandline as sl
 from support import chaos
 from support.brokers import Missing
 from support.nodes import Nodes, Ours
-from support.soak import IS_SOAK, LENGTHY
+from support.soak import IS_SOAK
 from support.traffic import LOAD, traffic
 from support.waiting import until
 
-pytestmark = [pytest.mark.peer, pytest.mark.soak, pytest.mark.timeout(LENGTHY)]
+pytestmark = [pytest.mark.peer, pytest.mark.soak]
 
 # Each step is a node, whether it runs the new release afterwards, and whether the active controller is killed then.
 SHORT = [(0, True, False), (1, True, True), (2, True, False)]

@@ -5,5 +5,3 @@ import os
 IS_SOAK = "STRANDLINE_TIMES" in os.environ
 #: The factor for seeds and cases.
 TIMES = int(os.environ.get("STRANDLINE_TIMES", "1"))
-#: The seconds after which a test with many faults or many JVMs counts as hanging.
-LENGTHY = 900 * TIMES

@@ -9,12 +9,10 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side
-from support.soak import LENGTHY, TIMES
+from support.soak import TIMES
 from support.tools import Tools, result
 from support.topics import at, create
 from support.waiting import until
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 WORDS = ["alpha", "beta", "gamma", "delta"]
 # The process is killed once, and more often in `make soak`.

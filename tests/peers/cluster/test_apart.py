@@ -13,10 +13,7 @@ import pytest
 from support import chaos, partitions
 from support.apart import Disk, Network, apart
 from support.nodes import Node, Nodes, Ours, alive
-from support.soak import LENGTHY
 from support.traffic import TOPICS, Traffic, traffic
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 # How long the controller is suspended, in sessions: one pause ends just after they have expired, the other long after.
 PAUSES = (1.2, 2.0)

@@ -12,10 +12,7 @@ import pytest
 from support import chaos
 from support.load import assert_same
 from support.nodes import Kafka, Node, Ours
-from support.soak import LENGTHY
 from support.traffic import traffic
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 
 def test_the_check_accepts_a_missing_offset_and_nothing_else() -> None:

@@ -13,13 +13,10 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from support.compare import Transcript, side_by_side_in_soak
-from support.soak import LENGTHY
 from support.three_ours import NAMES, Kafka, Ours, Three, named
 from support.tools import Tools
 from support.topics import at, fill
 from support.waiting import until
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 
 @pytest.fixture(scope="module")

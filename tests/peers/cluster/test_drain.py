@@ -9,12 +9,9 @@ import strandline as sl
 from support import wire
 from support.brokers import Broker
 from support.compare import Transcript, side_by_side
-from support.soak import LENGTHY
 from support.three import KafkaCluster
 from support.topics import create, fill
 from support.waiting import until
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 
 def test_a_broker_of_kafka_is_drained_and_gets_its_share_again(three: KafkaCluster) -> None:

@@ -12,13 +12,10 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from support.soak import LENGTHY
 from support.three import KafkaCluster
 from support.topics import create
 from support.waiting import until
 from support.workers import read_by_workers, three_workers
-
-pytestmark = pytest.mark.timeout(LENGTHY)
 
 PARTITIONS = 6
 # How long clients wait for each other, in seconds.
