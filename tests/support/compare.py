@@ -16,12 +16,12 @@ import json
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import pytest
 
 from . import ROOT
-from .brokers import tail
+from .brokers import Missing, tail
 
 # A value that JSON can represent, without times, ids, ports or anything else that changes between runs.
 Transcript = Any
@@ -126,3 +126,8 @@ def side_by_side(scenario: Scenario) -> Callable[..., None]:
 def side_by_side_in_soak(scenario: Scenario) -> Callable[..., None]:
     """Do the same as `side_by_side`, but leave the test of Apache Kafka to `make soak`, because it takes long."""
     return _as_tests(scenario, pytest.mark.peer, pytest.mark.long)
+
+
+def absent(missing: Missing) -> NoReturn:
+    """End a test whose peer is not installed: `conftest.py` skips it, or fails it in CI."""
+    raise missing
