@@ -17,8 +17,6 @@ import pytest
 from support import ROOT
 
 TESTS = ROOT / "tests"
-# The markers that each target selects.
-TARGETS = {"test": "not peer and not long", "test-peers": "peer and not long", "soak": "long or soak"}
 
 
 def files() -> list[Path]:
@@ -29,13 +27,15 @@ def files() -> list[Path]:
 def pytest_in(folder: Path, *args: str, **variables: str) -> str:
     """Run pytest in a folder, and return its output."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *args]
-    environment = {**os.environ, "CARGO_TARGET_DIR": str(folder / "target"), **variables}
+    environment = {**os.environ, **variables}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False).stdout
 
 
 def test_the_targets_select_every_test_of_every_file() -> None:
-    selection = " or ".join(f"({markers})" for markers in TARGETS.values())
-    output = pytest_in(ROOT, "tests", "--collect-only", "-m", selection)
+    selections = re.findall(r"\$\(call pytest,([^)]*)\)", (ROOT / "Makefile").read_text(encoding="utf-8"))
+    assert selections, "the Makefile has no `$(call pytest,MARKERS)`"
+    # Like the targets, this names no folder, so `testpaths` must cover all files.
+    output = pytest_in(ROOT, "--collect-only", "-m", " or ".join(f"({markers})" for markers in selections))
     assert re.search(r"^\d+ tests collected in ", output, re.MULTILINE), output[-3000:]
     assert {ROOT / name for name in re.findall(r"^(tests/\S+\.py)::", output, re.MULTILINE)} == set(files())
 
@@ -85,7 +85,9 @@ def test_is_switched_off():
 def test_a_peer_needs_the_marker_and_ci_skips_nothing(tmp_path: Path, ci: str) -> None:
     shutil.copy(TESTS / "conftest.py", tmp_path)
     (tmp_path / "test_examples.py").write_text(EXAMPLES)
-    output = pytest_in(tmp_path, "-vv", "-o", "markers=peer", "-o", f"pythonpath={TESTS}", CI=ci)
+    output = pytest_in(
+        tmp_path, "-vv", "-o", "markers=peer", "-o", f"pythonpath={TESTS}", CI=ci, CARGO_TARGET_DIR=str(tmp_path)
+    )
     is_strict = ci and sys.platform == "linux"
     assert dict(re.findall(r"^test_examples\.py::test_(\w+) ([A-Z]+)", output, re.MULTILINE)) == {
         "starts_a_peer_without_the_marker": "FAILED",
