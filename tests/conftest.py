@@ -132,6 +132,14 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     return TogetherScheduling(config, log)
 
 
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Let the step of a target that runs the tests with the marker `alone` succeed if the target has none."""
+    if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and session.config.option.markexpr.endswith(
+        "and alone"
+    ):
+        session.exitstatus = pytest.ExitCode.OK
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Add the tests of this run to those of earlier runs."""
@@ -139,6 +147,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     for report in (report for reports in terminalreporter.stats.values() for report in reports):
         if isinstance(report, pytest.TestReport):
             took[report.nodeid] += report.duration
+    if not took:
+        return
     path = TARGET / "test-durations.tsv"
     rows = (line.split("\t", 1) for line in path.read_text().splitlines()) if path.exists() else ()
     known = {test: float(seconds) for seconds, test in rows}
