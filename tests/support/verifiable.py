@@ -33,6 +33,8 @@ class Verifiable:
         config.write_text(properties(SETTINGS))
         command = java_command(MAINS["verifiable-producer"], log=folder / "verifiable.log")
         command += ["--bootstrap-server", bootstrap, "--topic", topic, "--throughput", str(rate)]
+        # Without keys the producer stays with one partition until it has written 16 KiB to it.
+        command += ["--repeating-keys", "50"]
         self.process = subprocess.Popen([*command, "--command-config", str(config)], stdout=subprocess.PIPE)
         self.reader = threading.Thread(target=self._read, daemon=True)
         self.reader.start()
