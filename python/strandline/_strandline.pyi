@@ -2424,7 +2424,7 @@ class _Consumers:
         on_assign : callable, optional
             Called after partitions were assigned.
         on_revoke : callable, optional
-            Called before partitions are revoked: offsets can still be committed.
+            Called before partitions are revoked, also by `close` and `unsubscribe`: offsets can still be committed.
         on_lost : callable, optional
             Called when the partitions already belong to another member; by default `on_revoke`.
 
@@ -2448,7 +2448,7 @@ class _Consumers:
             If the group assigns the partitions: call `unsubscribe` first.
         """
     def unsubscribe(self, *args: Any, **kwargs: Any) -> Any:
-        """Stop reading and leave the group; commits first if `enable_auto_commit` is set."""
+        """Stop reading and leave the group, after `on_revoke` and the commit, as `close` does."""
     def subscription(self) -> list[str]:
         """Return the subscribed topics; for a pattern, the topics that match now."""
     def assignment(self) -> list[TopicPartition]:
@@ -2581,7 +2581,9 @@ class _Consumers:
     def close(self, *args: Any, **kwargs: Any) -> Any:
         """Leave the group and close the consumer; a second call does nothing.
 
-        It first commits the offsets after all returned messages, unless `enable_auto_commit=False`. During `process`
+        It first calls `on_revoke`, and then commits the finished messages, unless `enable_auto_commit=False`. The
+        last messages that were returned are finished only if the thread or task that took them closes the consumer,
+        and neither an exception nor a signal is being handled. Otherwise the group gets them again. During `process`
         it lets the messages in work end, and commits those that are done.
 
         Parameters
@@ -2651,13 +2653,13 @@ class Consumer(_Consumers):
 
     Created by `Cluster.consumer` and `Client.consumer`, or with a cluster's address: `Consumer("host:9092",
     "flights")`. With a `group_id` the consumer shares the topics' partitions with the group, and commits the offsets of
-    returned messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
+    finished messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
     partitions of the topics. It starts at the end of the log unless there is a committed offset or
     `auto_offset_reset="earliest"`.
 
     Iteration waits for messages without limit, unless `stop_at_end` is set. Only one thread may use a consumer at a
-    time, except that any thread may call `close()`. Methods that seek, pause or return a position raise
-    `InvalidRequestError` for a partition that is not assigned.
+    time, except that any thread or signal handler may call `close()`. Methods that seek, pause or return a position raise
+    `InvalidRequestError` for a partition that is not assigned. A seek before the first assignment applies to it.
 
     Parameters
     ----------

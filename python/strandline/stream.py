@@ -165,7 +165,7 @@ class Stream:
         self._native.commit()
 
     def close(self) -> None:
-        """Leave the group and close all connections; a second call does nothing."""
+        """Call `on_revoke`, leave the group and close all connections; a second call does nothing."""
         self._native.close()
 
     def __iter__(self) -> Self:

@@ -118,6 +118,17 @@ fn runtime() -> std::io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(2).thread_name("strandline").enable_all().build()
 }
 
+/// Returns a future that ends at Ctrl-C or SIGTERM. From this call on, neither ends the process by itself.
+pub(super) fn stop_signal() -> std::io::Result<impl Future<Output = ()> + Send> {
+    let (mut interrupts, mut terminations) = (super::os::interrupts()?, super::os::terminations()?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupts.recv() => {}
+            _ = terminations.recv() => {}
+        }
+    })
+}
+
 /// Runs a command that manages a cluster, and flushes its output even if it fails.
 pub(super) fn run_admin(
     values: &Values,

@@ -2,8 +2,8 @@
 //!
 //! Without a group it reads the given partitions from the given start. With `-G` it is a member of a group: it reads
 //! its assigned partitions and commits their offsets. The records of each poll are written and flushed before the next
-//! poll, so the output is never delayed. It ends after Ctrl-C, a given number of records, or the end of the log, and
-//! leaves its group.
+//! poll, so the output is never delayed. It ends after Ctrl-C, SIGTERM, a given number of records, or the end of the log.
+//! It then commits only the records that it has written, and leaves its group.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,8 +35,20 @@ const CLOSE: Duration = Duration::from_secs(5);
                   strandline consume flights -G readers -o beginning -J | jq .payload")]
 pub(super) struct Consume {
     /// The topics
-    #[arg(required = true, value_name = "TOPIC")]
+    #[arg(required_unless_present = "kcat_topics", value_name = "TOPIC")]
     topics: Vec<String>,
+    /// kcat's way to name a topic
+    #[arg(short = 't', hide = true)]
+    kcat_topics: Vec<String>,
+    /// kcat's option for consuming, which has no effect here
+    #[arg(short = 'C', hide = true)]
+    _consume: bool,
+    /// kcat's option for unbuffered output, which has no effect here, because each poll is flushed
+    #[arg(short = 'u', hide = true)]
+    _unbuffered: bool,
+    /// Print no notes on stderr
+    #[arg(short = 'q', long)]
+    quiet: bool,
     #[command(flatten)]
     connect: Connect,
     /// Where to start: beginning, end, stored, an offset, -N (before the end), s@MS or s@DATETIME; also e@ to end there
@@ -119,7 +131,8 @@ impl Where {
 }
 
 impl Consume {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        self.topics.append(&mut self.kcat_topics);
         let format = match (&self.format, &self.key_delimiter) {
             _ if self.json => Format::Json,
             (Some(format), _) => Format::parse(format, self.null)?,
@@ -153,6 +166,14 @@ impl Consume {
         own.push(("allow.auto.create.topics", "false"));
         let values = self.connect.values(Scope::Consumer, &own)?;
         connect::run(async |connector: Connector| {
+            // A write to a reader that stands still cannot be interrupted, and must not keep the process alive.
+            let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
+            connector.spawn(async move {
+                stopped.await;
+                clock.sleep(2 * CLOSE).await;
+                eprintln!("strandline: stopped without a last commit, because stdout takes no more");
+                std::process::exit(1);
+            });
             let mut consumer = Consumer::new(connector, &values)?;
             let reading = Reading {
                 consumer: &mut consumer,
@@ -164,6 +185,8 @@ impl Consume {
                 until: until.unwrap_or(LATEST),
                 joined: self.group.is_none(),
                 ends: HashMap::new(),
+                is_quiet: self.quiet,
+                expects_no_commits: self.group.is_some() && start.is_some_and(|start| start != Start::Stored),
             };
             let done = self.read(reading, start.unwrap_or(Start::Beginning)).await;
             consumer.close(CLOSE).await;
@@ -172,10 +195,10 @@ impl Consume {
     }
 
     async fn read(&self, mut reading: Reading<'_>, start: Start) -> Result<(), Failure> {
-        let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut interrupt = std::pin::pin!(connect::stop_signal()?);
         tokio::select! {
             begun = self.begin(&mut reading, start) => begun?,
-            _ = &mut interrupt => return Ok(()),
+            () = &mut interrupt => return Ok(()),
         }
         loop {
             tokio::select! {
@@ -184,7 +207,7 @@ impl Consume {
                         return Ok(());
                     }
                 }
-                _ = &mut interrupt => return reading.output.flush(),
+                () = &mut interrupt => return reading.reach_ends().await,
             }
         }
     }
@@ -240,6 +263,10 @@ struct Reading<'a> {
     joined: bool,
     /// The end offsets that are not reached yet.
     ends: HashMap<TopicPartition, Offset>,
+    /// Whether it prints no notes.
+    is_quiet: bool,
+    /// Whether `-o` names a start that the commits of the group would override, and no note has said so.
+    expects_no_commits: bool,
 }
 
 impl Reading<'_> {
@@ -256,17 +283,35 @@ impl Reading<'_> {
                 RebalanceEvent::Assigned(partitions) => {
                     self.joined = true;
                     self.bound(&partitions).await?;
+                    self.note_commits(&partitions).await?;
                 }
                 RebalanceEvent::Revoked(partitions) | RebalanceEvent::Lost(partitions) => {
                     self.ends.retain(|partition, _| !partitions.contains(partition));
                 }
             }
         }
-        for batch in &polled.batches {
-            self.write(batch)?;
+        let written = polled.batches.iter().try_for_each(|batch| self.write(batch)).and_then(|()| self.output.flush());
+        if written.is_err() {
+            // The last commit must not cover these records.
+            for batch in polled.batches.iter().rev() {
+                if let Some(first) = batch.records().next() {
+                    self.consumer.seek(batch.partition(), first.offset)?;
+                }
+            }
         }
-        self.output.flush()?;
-        Ok(true)
+        written.map(|()| true)
+    }
+
+    /// Says that `-o` has no effect, if the group has committed offsets for these partitions.
+    async fn note_commits(&mut self, partitions: &[TopicPartition]) -> Result<(), Failure> {
+        if self.expects_no_commits && !self.is_quiet && !self.consumer.committed(partitions).await?.is_empty() {
+            self.expects_no_commits = false;
+            eprintln!(
+                "strandline: the group goes on at its committed offsets, and -o applies only to partitions without one: \
+                 strandline groups reset changes them"
+            );
+        }
+        Ok(())
     }
 
     fn write(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
@@ -305,7 +350,7 @@ impl Reading<'_> {
                 Start::Since(_) => at(&since).unwrap_or(last),
                 Start::At(offset) => {
                     let nearest = offset.clamp(first, last);
-                    if nearest != offset {
+                    if nearest != offset && !self.is_quiet {
                         eprintln!("strandline: {partition} has offsets {first} to {last}: beginning at {nearest}");
                     }
                     nearest

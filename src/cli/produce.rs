@@ -2,8 +2,8 @@
 //!
 //! A separate thread reads the input, because it may have to wait for the keyboard, and passes on blocks. The blocks
 //! are split at the ends of records, and each record's bytes are copied from the block into a batch. The results of the
-//! records are checked in order, so that an error message can have the number of the record. Ctrl-C stops the reading;
-//! records that were read are still sent.
+//! records are checked in order, so that an error message can have the number of the record. Ctrl-C or SIGTERM stops the
+//! reading; records that were read are still sent.
 //!
 //! Lines are text, in the format of any system: a byte order mark and the CR of Windows are not part of a record,
 //! UTF-16 becomes UTF-8, and empty lines among JSON objects are skipped. With a custom separator the bytes are sent
@@ -39,7 +39,14 @@ const CLOSE: Duration = Duration::from_secs(5);
                   strandline produce logs -H host=web1 /var/log/syslog")]
 pub(super) struct Produce {
     /// The topic
-    topic: String,
+    #[arg(required_unless_present = "kcat_topic")]
+    topic: Option<PathBuf>,
+    /// kcat's way to name the topic
+    #[arg(short = 't', hide = true)]
+    kcat_topic: Option<String>,
+    /// kcat's option for producing, which has no effect here
+    #[arg(short = 'P', hide = true)]
+    _produce: bool,
     /// Files to read instead of stdin ("-"), one record per line
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -75,7 +82,11 @@ pub(super) struct Produce {
 }
 
 impl Produce {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        // After -t, the first argument is a file.
+        let topic = self.kcat_topic.take().or_else(|| Some(self.topic.take()?.to_string_lossy().into_owned()));
+        let topic = topic.unwrap_or_default();
+        self.files.splice(..0, self.topic.take());
         let delimiter = unescape(self.delimiter.as_deref().unwrap_or("\\n"))?;
         let lines = self.delimiter.is_none() && !self.whole_file;
         let key_delimiter = self.key_delimiter.as_deref().map(unescape).transpose()?;
@@ -102,7 +113,7 @@ impl Produce {
             let mut sending = Sending {
                 producer: &producer,
                 template: Record {
-                    topic: &self.topic,
+                    topic: &topic,
                     partition: self.partition,
                     key: self.key.as_deref().map(str::as_bytes),
                     headers: &headers,
@@ -188,17 +199,17 @@ impl Sending<'_> {
                 let _ = sender.blocking_send(Err(failure));
             }
         })?;
-        let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut interrupt = std::pin::pin!(connect::stop_signal()?);
         let mut rest = Vec::new();
         loop {
             let input = tokio::select! {
                 input = blocks.recv() => input,
-                _ = &mut interrupt => break,
+                () = &mut interrupt => break,
             };
             match input {
                 Some(Ok(Input::Block(block))) => tokio::select! {
                     done = self.block(&mut rest, block) => done?,
-                    _ = &mut interrupt => break,
+                    () = &mut interrupt => break,
                 },
                 Some(Ok(Input::End)) => {
                     if !rest.is_empty() {
@@ -215,7 +226,7 @@ impl Sending<'_> {
         }
         tokio::select! {
             done = self.settle() => done,
-            _ = tokio::signal::ctrl_c() => Err(Failure::Sentence(format!("stopped with {} records not sent", self.waiting.len()))),
+            () = connect::stop_signal()? => Err(Failure::Sentence(format!("stopped with {} records not sent", self.waiting.len()))),
         }
     }
 

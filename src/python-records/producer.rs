@@ -97,7 +97,7 @@ impl Shared {
     ) -> PyResult<Shared> {
         let values = source.values(py, Scope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
-        let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::new(false));
+        let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
         let (line, retention) = (RecordQueue::new(sender), Retention::default());
         let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use strandline_client::producer::{Producer as Sender, RecordQueue};
@@ -22,8 +22,8 @@ pub struct Inner {
     pub(crate) line: Arc<RecordQueue>,
     /// Set when closing begins.
     pub(crate) closed: AtomicBool,
-    /// Held during closing; true once the producer is closed.
-    pub(crate) closing: tokio::sync::Mutex<bool>,
+    /// Held during closing.
+    pub(crate) closing: tokio::sync::Mutex<()>,
     pub(crate) source: Arc<Source>,
     pub(crate) retention: Retention,
 }
@@ -71,12 +71,10 @@ impl Inner {
 impl Inner {
     pub(crate) async fn end(&self, within: Duration) {
         self.closed.store(true, Ordering::Release);
-        // A second call waits for the first.
-        let mut done = self.closing.lock().await;
-        if !*done {
-            self.line.close(within).await;
-            *done = true;
-        }
+        // A second call waits for the first. If its own time is over before, it gives the records up.
+        let began = Instant::now();
+        let _turn = tokio::time::timeout(within, self.closing.lock()).await;
+        self.line.close(within.saturating_sub(began.elapsed())).await;
     }
 
     /// Logs the records that were not written, except those whose deliveries were checked already. It raises nothing,
@@ -91,8 +89,8 @@ impl Close for Inner {
     fn close(self: Arc<Self>, within: Duration) -> Closing {
         Box::pin(async move {
             self.end(within).await;
-            // The program may be about to check the others.
-            if let Some(unseen) = self.sender().take_unseen(true) {
+            // Unless the program ends, it may be about to check the deliveries that it has kept.
+            if let Some(unseen) = self.sender().take_unseen(runtime::running().is_some()) {
                 log::soon(Level::Error, unseen.to_string());
             }
         })

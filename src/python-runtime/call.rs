@@ -4,6 +4,7 @@
 //! nothing, and the conversion of its output to Python. `Admin.delete_topic` waits for the call without the GIL;
 //! `AsyncAdmin.delete_topic` makes a coroutine of it. So both have the same names, options, errors and documentation.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 
@@ -12,6 +13,7 @@ use pyo3::{IntoPyObjectExt, PyClass};
 use strandline_client as client;
 
 use crate::awaitable::Running;
+use crate::closing::LastCallback;
 use crate::coroutine::{Coroutine, Step};
 use crate::errors;
 
@@ -22,6 +24,8 @@ type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 pub struct Call {
     future: Pin<Box<dyn Future<Output = Conversion> + Send>>,
     whole: bool,
+    /// The callbacks that run first. The future runs even if one of them fails.
+    callbacks: VecDeque<LastCallback>,
 }
 
 impl Call {
@@ -42,7 +46,7 @@ impl Call {
             let output = future.await;
             Box::new(move |py: Python<'_>| convert(py, output)) as Conversion
         };
-        Call { future: Box::pin(future), whole: false }
+        Call { future: Box::pin(future), whole: false, callbacks: VecDeque::new() }
     }
 
     /// Lets the future run to its end even if nothing awaits it any more.
@@ -51,26 +55,70 @@ impl Call {
         self
     }
 
+    /// Runs these callbacks before the future.
+    pub fn after(mut self, callbacks: impl IntoIterator<Item = LastCallback>) -> Call {
+        self.callbacks.extend(callbacks);
+        self
+    }
+
     /// Waits for the call without the GIL.
     pub fn wait(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        crate::wait(py, self.future)?(py)
+        let called: Vec<_> = self.callbacks.into_iter().map(|callback| callback.run(py)).collect();
+        let output = crate::handlers::wait_on_runtime(py, self.future)?(py);
+        called.into_iter().collect::<PyResult<()>>().and(output)
     }
 
     /// Returns a coroutine that awaits the call, and keeps `owner` (the object of the method) alive until it ends.
     /// Cancelling the coroutine aborts the future.
     pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
-        let mut call = Some(self);
-        let mut running: Option<Running<Conversion>> = None;
-        Coroutine::of(name, owner, move |py| {
-            if let Some(call) = call.take() {
-                let started = running.insert(Running::start(py, call.future, call.whole)?);
-                return Ok(Step::Await(started.awaited(py)));
+        let mut later = Later { call: Some(self), awaited: None, failed: None, running: None };
+        Coroutine::of(name, owner, move |py| later.step(py))
+    }
+}
+
+/// The state of the coroutine of a call.
+struct Later {
+    call: Option<Call>,
+    /// The callback whose result is awaited.
+    awaited: Option<LastCallback>,
+    /// The exception of the first callback that raised one at once.
+    failed: Option<PyErr>,
+    running: Option<Running<Conversion>>,
+}
+
+impl Later {
+    fn step(&mut self, py: Python<'_>) -> PyResult<Step> {
+        if let Some(callback) = self.awaited.take() {
+            callback.succeed();
+        }
+        while let Some(callback) = self.call.as_mut().and_then(|call| call.callbacks.pop_front()) {
+            match callback.start(py) {
+                Ok(None) => callback.succeed(),
+                Ok(Some(awaitable)) => {
+                    self.awaited = Some(callback);
+                    return Ok(Step::Await(awaitable));
+                }
+                Err(error) => self.failed = self.failed.take().or(Some(error)),
             }
-            match running.take() {
-                Some(ended) => ended.output()?(py).map(Step::Done),
-                None => py.None().into_py_any(py).map(Step::Done),
-            }
-        })
+        }
+        if let Some(call) = self.call.take() {
+            let started = self.running.insert(Running::start(py, call.future, call.whole)?);
+            return Ok(Step::Await(started.awaited(py)));
+        }
+        let output = match self.running.take() {
+            Some(ended) => ended.output()?(py),
+            None => py.None().into_py_any(py),
+        };
+        self.failed.take().map_or(output, Err).map(Step::Done)
+    }
+}
+
+impl Drop for Later {
+    /// Runs the future in the background if an awaited callback has failed or was cancelled.
+    fn drop(&mut self) {
+        if let (Some(_), Some(call), Some(handle)) = (self.awaited.take(), self.call.take(), crate::running()) {
+            handle.spawn(call.future);
+        }
     }
 }
 

@@ -6,17 +6,19 @@
 //! | event | what would go wrong | what is done |
 //! |---|---|---|
 //! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`Home`], which returns an error on use and forgets its value instead of dropping it |
-//! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run |
-//! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open, in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does |
+//! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run; see [`handlers`] |
+//! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open ([`closing`]), in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does |
 //!
 //! No lock of Rust may be held while Python can run, which includes creating any object or exception: the garbage collector
 //! may pass the GIL to a thread that then waits for that lock with it.
 
 pub mod awaitable;
 pub mod call;
+pub mod closing;
 pub mod convert;
 pub mod coroutine;
 pub mod errors;
+pub mod handlers;
 pub mod log;
 pub mod objects;
 pub mod signals;
@@ -26,15 +28,16 @@ pub mod types;
 use std::any::Any;
 use std::cell::Cell;
 use std::future::Future;
-use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
+
+pub use closing::{Close, Closing, Registry};
 
 /// The longest delay before Ctrl-C is handled.
 const TICK: Duration = Duration::from_millis(100);
@@ -64,45 +67,6 @@ thread_local! {
     static ENDS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A future that borrows nothing.
-pub type Closing = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// Something that its owner closes, or otherwise the interpreter's exit.
-pub trait Close: Send + Sync {
-    /// Closes it, in about the given time; a second call does nothing.
-    fn close(self: Arc<Self>, within: Duration) -> Closing;
-    /// Returns whether this is a broker. Clients are closed before brokers.
-    fn is_broker(&self) -> bool {
-        false
-    }
-}
-
-/// Objects that may have to be closed. It holds only weak references.
-#[derive(Default)]
-pub struct Registry(Mutex<Vec<Weak<dyn Close>>>);
-
-impl Registry {
-    /// Adds an object.
-    pub fn add(&self, it: &Arc<impl Close + 'static>) {
-        let it: Weak<dyn Close> = Arc::downgrade(&(it.clone() as Arc<dyn Close>));
-        let mut open = self.0.lock();
-        open.retain(|known| known.strong_count() > 0);
-        open.push(it);
-    }
-
-    /// Closes all objects, clients first; an object that is not closed in time is left as it is.
-    pub async fn close(&self, within: Duration) {
-        let open: Vec<_> = self.0.lock().drain(..).filter_map(|weak| weak.upgrade()).collect();
-        let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
-        let end = Instant::now() + within;
-        for (them, share) in [(clients, 2), (brokers, 1)] {
-            let within = end.saturating_duration_since(Instant::now()) / share;
-            let all = futures_util::future::join_all(them.into_iter().map(|it| it.close(within)));
-            let _ = tokio::time::timeout(within, all).await;
-        }
-    }
-}
-
 /// Registers the hooks for fork and exit; called once, by the module.
 pub fn install(py: Python<'_>, module: &Bound<'_, PyModule>) -> PyResult<()> {
     // Windows has no fork.
@@ -120,6 +84,7 @@ pub fn install(py: Python<'_>, module: &Bound<'_, PyModule>) -> PyResult<()> {
 pub fn _after_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
     CURRENT.store(std::ptr::null_mut(), Ordering::Release);
+    handlers::forget_interrupted_waits();
     // The forking thread held the GIL, so no thread of this process is outside of it.
     OUTSIDE.store(0, Ordering::Relaxed);
 }
@@ -127,9 +92,17 @@ pub fn _after_fork() {
 /// At the interpreter's exit: closes what is open, clients before brokers, and ends the runtime.
 #[pyfunction]
 pub fn _at_exit(py: Python<'_>) {
+    handlers::end_interrupted_waits(py);
+    if let Some(process) = process().filter(|_| !is_ending()) {
+        let errors = match process.open.begin_close(py, closing::Ending::Exit) {
+            Ok(callbacks) => callbacks.into_iter().filter_map(|callback| callback.run(py).err()).collect(),
+            Err(error) => vec![error],
+        };
+        errors.into_iter().for_each(|error| error.write_unraisable(py, None));
+    }
     ENDS.set(true);
-    ENDING.store(true, Ordering::SeqCst);
-    let Some(process) = process() else { return };
+    let is_first = !ENDING.swap(true, Ordering::SeqCst);
+    let Some(process) = process().filter(|_| is_first) else { return };
     py.detach(|| {
         process.handle.block_on(process.open.close(EXIT_CLOSE));
         // Threads that wait here wake within one tick, notice the exit, and stay outside the GIL. Until then they need
@@ -186,12 +159,20 @@ pub fn running() -> Option<&'static Handle> {
 pub fn handle() -> PyResult<&'static Handle> {
     if ENDING.load(Ordering::Relaxed) {
         sleep_if_ending();
-        return Err(PyRuntimeError::new_err("the interpreter is shutting down: strandline cannot be used any more"));
+        return Err(shutting_down());
     }
     match process() {
         Some(process) => Ok(&process.handle),
         None => start().map(|process| &process.handle),
     }
+}
+
+fn is_ending() -> bool {
+    ENDING.load(Ordering::SeqCst)
+}
+
+fn shutting_down() -> PyErr {
+    PyRuntimeError::new_err("the interpreter is shutting down: strandline cannot be used any more")
 }
 
 /// Returns this process's only value of a type. Unlike a static, it begins again in the child of a fork.
@@ -265,6 +246,7 @@ where
     F::Output: Send,
 {
     let handle = handle()?;
+    handlers::end_interrupted_waits(py);
     let mut future = Some(Box::pin(future));
     loop {
         let tick = || {

@@ -26,8 +26,9 @@ use strandline_config::{Scope, Values, find};
 use strandline_console::Served;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
+use strandline_python_runtime::closing::{Ending, LastCallback};
 use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Close, Closing, Registry, convert, errors, log};
+use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, log};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_security::Security;
@@ -84,6 +85,7 @@ impl Source {
         tokens: Option<Arc<Provider>>,
     ) -> PyResult<Arc<Source>> {
         log::show();
+        closing::watch_exit(py)?;
         let values = |scope| {
             let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(of_scope(scope, &config));
             Values::client(scope, pairs).map_err(|error| errors::config(&error))
@@ -253,6 +255,11 @@ impl Source {
         consoles.retain(|known| !known.is_closed());
         consoles.push(console.clone());
         self.register(console)
+    }
+
+    /// Begins to close all registered clients, and returns their callbacks.
+    pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
+        self.clients.begin_close(py, ending)
     }
 
     /// Closes all registered clients, and the connections of the admin client.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::ffi::FFI_ArrowSchema;
-use futures_util::future::select_all;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -21,9 +22,11 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::Scope;
 use strandline_network::offsets::{CommittedOffset, Committer};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Close, Closing, Home, convert, errors, types};
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
+use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
 use strandline_python_source::Source;
-use tokio::sync::{MutexGuard, Notify};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::batches::NativeBatch;
 use crate::capsules::SCHEMA;
@@ -37,7 +40,18 @@ const CLOSE: Duration = Duration::from_secs(30);
 type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Inner {
-    follow: tokio::sync::Mutex<Follow>,
+    follow: Arc<tokio::sync::Mutex<Follow>>,
+    on_revoke: Option<Py<PyAny>>,
+    /// The partitions that the callbacks know as assigned.
+    announced: Mutex<BTreeSet<TopicPartition>>,
+    /// The thread that has the last batch.
+    taker: Taker,
+    /// Set when an end has shown that the last batch is not finished. Nothing is committed then.
+    is_unfinished: AtomicBool,
+    /// Set when an end begins. No more rows are returned then, but `on_revoke` can still commit.
+    is_ending: AtomicBool,
+    /// Whether `on_revoke` is running for an end.
+    is_revoking: watch::Sender<bool>,
     /// The columns and the positions after the last batch, which any thread may read.
     shape: Mutex<Shape>,
     positions: Mutex<BTreeMap<i32, Offset>>,
@@ -54,17 +68,19 @@ struct Inner {
 }
 
 impl Inner {
-    fn follow(&self) -> PyResult<MutexGuard<'_, Follow>> {
+    fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<Follow>> {
         self.check_open()?;
+        handlers::end_interrupted_waits(py);
         self.follow
-            .try_lock()
+            .clone()
+            .try_lock_owned()
             .map_err(|_| errors::invalid("another thread is reading this stream: a stream serves one thread at a time"))
     }
 
     /// Returns the result of [`Follow::next`]; `None` if the stream is closed meanwhile.
     async fn next(&self, follow: &mut Follow, timeout: Option<Duration>) -> Option<Next> {
         let closing = self.closing.notified();
-        if self.closed.load(Ordering::Acquire) {
+        if self.is_ending.load(Ordering::Acquire) {
             return None;
         }
         tokio::select! {
@@ -74,7 +90,13 @@ impl Inner {
     }
 
     /// Keeps the columns and positions after a batch, and warns about its fields.
-    fn note(&self, py: Python<'_>, topic: &str, follow: &mut Follow, batch: Option<&RecordBatch>) -> PyResult<()> {
+    fn note(
+        &self,
+        py: Python<'_>,
+        topic: &str,
+        mut follow: OwnedMutexGuard<Follow>,
+        batch: Option<&RecordBatch>,
+    ) -> PyResult<()> {
         self.shape.lock().clone_from(follow.shape());
         self.positions.lock().clone_from(follow.positions());
         let mut known = self.warned.lock();
@@ -82,8 +104,11 @@ impl Inner {
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         drop(known);
+        let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
+        // Warnings run Python code, in which a signal handler may need the stream.
+        drop(follow);
         batches::warn(py, topic, &new)?;
-        batch.map_or(Ok(()), |batch| batches::warn_of_untyped(py, &self.check_untyped(follow, batch)))
+        untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
     }
 
     /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
@@ -103,16 +128,55 @@ impl Inner {
         shape.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
+    /// Ends the waits for rows.
+    fn stop_reading(&self) {
+        self.is_ending.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+    }
+
+    /// Waits for a call that needs the stream, and begins it again if a signal handler needed the stream meanwhile.
+    fn wait<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        call: impl Fn(OwnedMutexGuard<Follow>) -> BoxFuture<'static, T>,
+    ) -> PyResult<T> {
+        loop {
+            if let Some(output) = handlers::wait_or_yield(py, call(self.follow(py)?))? {
+                return Ok(output);
+            }
+        }
+    }
+
     fn check_open(&self) -> PyResult<()> {
         if self.closed.load(Ordering::Acquire) { Err(errors::closed("stream")) } else { Ok(()) }
     }
 }
 
 impl Close for Inner {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+        let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
+        let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
+        let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
+        let (partitions, inner) = (types::partitions(py, &partitions)?.into_any().unbind(), self.clone());
+        self.is_revoking.send_replace(true);
+        let callback = LastCallback::new(on_revoke.clone_ref(py), partitions, move |_| {
+            inner.is_revoking.send_replace(false);
+        });
+        self.stop_reading();
+        self.is_unfinished.store(!self.taker.has_finished(py, ending)?, Ordering::Release);
+        // The callback may use the stream, so a thread that waits for rows must have released it.
+        runtime::wait(py, async { drop(self.follow.lock().await) })?;
+        Ok(Some(callback))
+    }
+
     fn close(self: Arc<Self>, within: Duration) -> Closing {
-        self.closed.store(true, Ordering::Release);
-        self.closing.notify_waiters();
-        Box::pin(async move { self.follow.lock().await.close(within).await })
+        self.stop_reading();
+        let closing = async move {
+            let _ = self.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
+            self.closed.store(true, Ordering::Release);
+            self.follow.lock().await.close(within).await;
+        };
+        Box::pin(async move { tokio::time::timeout(within, closing).await.unwrap_or_default() })
     }
 }
 
@@ -188,7 +252,13 @@ pub fn make<'py>(
     }
     let inner = Arc::new(Inner {
         positions: Mutex::new(follow.positions().clone()),
-        follow: tokio::sync::Mutex::new(follow),
+        follow: Arc::new(tokio::sync::Mutex::new(follow)),
+        on_revoke: following.callbacks[1].clone().map(Bound::unbind),
+        announced: Mutex::default(),
+        taker: Taker::default(),
+        is_unfinished: AtomicBool::new(false),
+        is_ending: AtomicBool::new(false),
+        is_revoking: watch::Sender::new(false),
         shape: Mutex::new(shape),
         closed: AtomicBool::new(false),
         left: AtomicBool::new(false),
@@ -212,7 +282,7 @@ pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
 ) -> PyResult<Option<(Committer, HashMap<TopicPartition, CommittedOffset>)>> {
     let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
-    native.get().inner.get()?.follow()?.offsets_to_send().map(Some).map_err(errors::client)
+    native.get().inner.get()?.follow(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
 }
 
 /// A followed topic; the native part of `strandline.Stream`.
@@ -270,36 +340,46 @@ impl NativeStream {
     fn next(py: Python<'_>, streams: Vec<Py<Self>>, timeout: Option<f64>) -> PyResult<(usize, Option<NativeBatch>)> {
         let timeout = convert::timeout(timeout)?;
         let inners = streams.iter().map(|stream| stream.get().inner.get()).collect::<PyResult<Vec<_>>>()?;
-        let mut follows = inners.iter().map(|inner| inner.follow()).collect::<PyResult<Vec<_>>>()?;
-        if follows.is_empty() {
+        if inners.is_empty() {
             return Err(PyValueError::new_err("there is no stream to read"));
         }
-        let reads = inners.iter().zip(&mut follows).map(|(inner, follow)| Box::pin(inner.next(follow, timeout)));
-        let reads = select_all(reads);
-        let (next, index) = runtime::wait(py, async {
-            let (next, index, _) = reads.await;
-            (next, index)
-        })?;
+        let read = |inner: &Arc<Inner>| -> PyResult<_> {
+            inner.taker.note_thread();
+            let (mut follow, inner) = (inner.follow(py)?, inner.clone());
+            Ok(Box::pin(async move { (inner.next(&mut follow, timeout).await, follow) }))
+        };
+        let ((next, follow), index) = loop {
+            let reads = select_all(inners.iter().copied().map(read).collect::<PyResult<Vec<_>>>()?);
+            if let Some(first) = handlers::wait_or_yield(py, Box::pin(reads.map(|(read, index, _)| (read, index))))? {
+                break first;
+            }
+        };
         let next = next.ok_or_else(|| errors::closed("stream"))?.map_err(errors::scan)?;
-        inners[index].note(py, &streams[index].get().topic, &mut follows[index], next.as_ref())?;
+        inners[index].note(py, &streams[index].get().topic, follow, next.as_ref())?;
         Ok((index, next.map(NativeBatch::new)))
     }
 
     /// Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions.
     fn next_rebalance<'py>(&self, py: Python<'py>) -> PyResult<Option<(usize, Bound<'py, PyList>)>> {
-        let (kind, partitions) = match self.inner.get()?.follow()?.next_rebalance() {
+        let inner = self.inner.get()?;
+        let rebalance = inner.follow(py)?.next_rebalance();
+        let (kind, partitions) = match rebalance {
             None => return Ok(None),
             Some(RebalanceEvent::Assigned(partitions)) => (0, partitions),
             Some(RebalanceEvent::Revoked(partitions)) => (1, partitions),
             Some(RebalanceEvent::Lost(partitions)) => (2, partitions),
         };
+        for name in &partitions {
+            let mut announced = inner.announced.lock();
+            let _ = if kind == 0 { announced.insert(name.clone()) } else { announced.remove(name) };
+        }
         Ok(Some((kind, types::partitions(py, &partitions)?)))
     }
 
     /// Continue these partitions at these offsets.
     fn seek(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         let inner = self.inner.get()?;
-        let mut follow = inner.follow()?;
+        let mut follow = inner.follow(py)?;
         let moved = runtime::wait(py, async { follow.seek(&offsets) })?;
         inner.positions.lock().clone_from(follow.positions());
         moved.map_err(errors::client)
@@ -307,33 +387,39 @@ impl NativeStream {
 
     /// Pause or resume these partitions.
     fn set_paused(&self, py: Python<'_>, partitions: Vec<i32>, paused: bool) -> PyResult<()> {
-        let mut follow = self.inner.get()?.follow()?;
+        let mut follow = self.inner.get()?.follow(py)?;
         let setting = async { if paused { follow.pause(&partitions) } else { follow.resume(&partitions) } };
         runtime::wait(py, setting)?.map_err(errors::client)
     }
 
     /// Return the paused partitions.
-    fn paused(&self) -> PyResult<Vec<i32>> {
-        Ok(self.inner.get()?.follow()?.paused())
+    fn paused(&self, py: Python<'_>) -> PyResult<Vec<i32>> {
+        Ok(self.inner.get()?.follow(py)?.paused())
     }
 
     /// Return the offset after the last readable record of each partition.
     fn end_offsets(&self, py: Python<'_>) -> PyResult<BTreeMap<i32, Offset>> {
-        let follow = self.inner.get()?.follow()?;
-        runtime::wait(py, follow.end_offsets())?.map_err(errors::client)
+        self.inner
+            .get()?
+            .wait(py, |follow| Box::pin(async move { follow.end_offsets().await }))?
+            .map_err(errors::client)
     }
 
     /// Commit the offsets of the returned rows.
     fn commit(&self, py: Python<'_>) -> PyResult<()> {
-        let mut follow = self.inner.get()?.follow()?;
-        runtime::wait(py, follow.commit())?.map_err(errors::scan)
+        let inner = self.inner.get()?;
+        if inner.is_unfinished.load(Ordering::Acquire) {
+            return inner.check_open();
+        }
+        inner.wait(py, |mut follow| Box::pin(async move { follow.commit().await }))?.map_err(errors::scan)
     }
 
     /// Leave the group and close all connections; a second call does nothing.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let inner = self.inner.get()?;
         inner.left.store(true, Ordering::Release);
-        runtime::wait(py, inner.clone().close(CLOSE))
+        let callback = inner.clone().begin_close(py, Ending::Call)?;
+        Call::raw(inner.clone().close(CLOSE), nothing).after(callback).wait(py).map(drop)
     }
 
     /// Whether the reader closed it, and whether it is closed at all.

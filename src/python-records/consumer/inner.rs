@@ -11,7 +11,7 @@
 //! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
 //! | topics without a group | partitions looked up at once | by the first task that waits: see [`Inner::resolve`] |
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -24,10 +24,14 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Close, Closing, errors, types};
+use strandline_python_runtime::closing::Taker;
+use strandline_python_runtime::{errors, types};
 use strandline_python_source::Source;
 use tokio::sync::{MutexGuard, Notify};
 
+use crate::consumer::buffer::Buffer;
+use crate::consumer::closing::Revoking;
+use crate::consumer::seeks::EarlySeek;
 use crate::message::{Message, MessageBatch};
 
 /// How long an iteration with an end waits before it checks again whether it has reached the end.
@@ -36,57 +40,6 @@ const LOOK: Duration = Duration::from_millis(50);
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 /// How long a call that does not wait for the broker waits for another task that closes or unsubscribes the consumer.
 const PATIENCE: Duration = Duration::from_secs(1);
-
-/// Messages that were fetched but not returned to Python yet.
-#[derive(Default)]
-pub(crate) struct Buffer {
-    batches: VecDeque<Arc<MessageBatch>>,
-    /// The index of the next message in the first batch.
-    next: usize,
-    /// Rebalances that were not passed to the callbacks yet.
-    pub(crate) events: VecDeque<RebalanceEvent>,
-    /// The partitions in which the program has set the position. `process` leaves out none of their messages.
-    pub(crate) sought: HashSet<TopicPartition>,
-}
-
-impl Buffer {
-    #[inline]
-    pub(crate) fn pop(&mut self) -> Option<Message> {
-        let batch = self.batches.front()?;
-        let message = Message::new(batch, self.next);
-        self.next += 1;
-        if self.next >= batch.len() {
-            self.next = 0;
-            self.batches.pop_front();
-        }
-        Some(message)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty()
-    }
-
-    /// Returns, for each partition with messages in the buffer, the offset and epoch of the first message, and the
-    /// offset after the last.
-    pub(crate) fn places(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
-        let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
-        for (index, batch) in self.batches.iter().enumerate() {
-            let first = batch.offset(if index == 0 { self.next } else { 0 });
-            let committed = CommittedOffset { leader_epoch: batch.leader_epoch(), ..CommittedOffset::new(first) };
-            let place = places.entry(batch.partition()).or_insert((committed, 0));
-            place.1 = batch.next_offset();
-        }
-        places
-    }
-
-    /// Drops the messages of these partitions from the buffer.
-    pub(crate) fn forget(&mut self, partitions: &[TopicPartition]) {
-        if self.batches.front().is_some_and(|first| partitions.contains(&first.partition())) {
-            self.next = 0;
-        }
-        self.batches.retain(|batch| !partitions.contains(&batch.partition()));
-    }
-}
 
 /// The callbacks for rebalances.
 #[derive(Default)]
@@ -103,7 +56,15 @@ pub(super) struct Inner {
     pub(crate) callbacks: Mutex<Arc<Callbacks>>,
     pub(crate) stop_at_end: bool,
     pub(crate) ends: Mutex<Ends>,
+    /// The thread or task that has the messages in work.
+    pub(crate) taker: Taker,
+    /// The seeks that wait for an assignment.
+    pub(crate) early_seeks: Mutex<Vec<EarlySeek>>,
+    /// Set when an end begins. No more messages are returned then, but `on_revoke` can still commit.
+    pub(crate) is_ending: AtomicBool,
+    pub(crate) revoking: tokio::sync::watch::Sender<Revoking>,
     pub(crate) closed: AtomicBool,
+    /// Notified when `is_ending` is set.
     pub(crate) closing: Notify,
     pub(crate) api_timeout: Duration,
     pub(crate) source: Arc<Source>,
@@ -140,14 +101,21 @@ impl Inner {
         if self.closed.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
     }
 
-    /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may.
+    /// Fails unless the consumer may return messages.
+    pub(crate) fn check_reading(&self) -> PyResult<()> {
+        if self.is_ending.load(Ordering::Acquire) { Err(errors::closed("consumer")) } else { Ok(()) }
+    }
+
+    /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may, and so may
+    /// `on_revoke` in the thread that closes it.
     fn is_shared(&self) -> bool {
-        self.shared || self.processing.borrow().is_some()
+        self.shared || self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire)
     }
 
     /// Returns the client's consumer, for calls that do not wait for the broker.
     pub(super) fn reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
         self.check_open()?;
+        runtime::handlers::end_interrupted_waits(py);
         if let Ok(reader) = self.reader.try_lock() {
             return Ok(reader);
         }
@@ -179,7 +147,7 @@ impl Inner {
 
     /// Waits for the reader. A task that waits for messages releases it, and so does a task that is about to wait for
     /// messages.
-    async fn claim(&self) -> MutexGuard<'_, Reader> {
+    pub(crate) async fn claim(&self) -> MutexGuard<'_, Reader> {
         let _claim = Claim::new(&self.claims);
         let ask = async {
             self.wanted.notify_one();
@@ -216,6 +184,7 @@ impl Inner {
         }
         self.ends.lock().shared = true;
         self.unresolved.lock().clear();
+        self.apply_early_seeks(reader);
         Ok(())
     }
 
@@ -232,7 +201,7 @@ impl Inner {
         let read = |batch| Arc::new(MessageBatch::read(batch, registry.cloned()));
         let batches: Vec<_> = polled.batches.iter().map(read).collect();
         self.add_events(reader, polled.events);
-        self.buffer.lock().batches.extend(batches);
+        self.buffer.lock().extend(batches);
         Ok(())
     }
 
@@ -242,12 +211,15 @@ impl Inner {
         if self.buffer.lock().events.is_empty() {
             self.give_back(&mut reader, None);
             let events = reader.poll_events()?;
-            self.add_events(&reader, events);
+            self.add_events(&mut reader, events);
         }
         Ok(Advanced::Look)
     }
 
-    fn add_events(&self, reader: &Reader, events: Vec<RebalanceEvent>) {
+    fn add_events(&self, reader: &mut Reader, events: Vec<RebalanceEvent>) {
+        if events.iter().any(|event| matches!(event, RebalanceEvent::Assigned(_))) {
+            self.apply_early_seeks(reader);
+        }
         for event in &events {
             // An iteration is not at its end while the partitions that it had may come back.
             match event {
@@ -273,7 +245,7 @@ impl Inner {
             let closing = self.closing.notified();
             // Tasks that wait for messages do not ask each other to release the reader.
             let mut reader = if self.is_shared() { self.reader.lock().await } else { self.acquire().await? };
-            if self.closed.load(Ordering::Acquire) {
+            if self.is_ending.load(Ordering::Acquire) {
                 return Ok(Advanced::Look);
             }
             if self.claims.load(Ordering::Acquire) > 0 {
@@ -337,15 +309,18 @@ impl Inner {
             let left = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
                 found = reader.position(name, left) => return found,
-                () = self.wanted.notified(), if self.is_shared() => {}
+                () = self.wanted.notified() => {}
             }
         }
     }
 
-    /// Returns the positions after all messages that Python has received.
+    /// Returns the positions after all messages that Python has received, except those that an end has left unfinished.
     pub(crate) fn handed_out(&self, reader: &Reader) -> HashMap<TopicPartition, CommittedOffset> {
         let mut all = reader.positions();
-        for (name, (place, _)) in self.buffer.lock().places() {
+        let buffer = self.buffer.lock();
+        for (name, place) in
+            buffer.places().into_iter().map(|(name, (place, _))| (name, place)).chain(buffer.unfinished())
+        {
             all.entry(name).and_modify(|position| *position = place);
         }
         all
@@ -375,6 +350,10 @@ impl Inner {
                 RebalanceEvent::Revoked(partitions) => ("revoked", &callbacks.revoke, partitions),
                 RebalanceEvent::Lost(partitions) => ("lost", &callbacks.lost, partitions),
             };
+            for name in &partitions {
+                let announced = &mut self.buffer.lock().announced;
+                let _ = if change == "assigned" { announced.insert(name.clone()) } else { announced.remove(name) };
+            }
             let partitions = types::partitions(py, &partitions)?;
             let returned = match (self.processor(py), callback) {
                 (Some(processor), _) => processor.call_method1("rebalanced", (change, partitions, callback))?,
@@ -385,6 +364,15 @@ impl Inner {
                 return Ok(Some(returned));
             }
         }
+    }
+
+    /// Waits as [`Inner::advance`] does, in a thread. A signal handler may use the consumer meanwhile.
+    pub(crate) fn wait(
+        py: Python<'_>,
+        advancing: impl Future<Output = client::Result<Advanced>> + Send + 'static,
+    ) -> PyResult<Advanced> {
+        let advanced = runtime::handlers::wait_or_yield(py, Box::pin(advancing))?;
+        advanced.unwrap_or(Ok(Advanced::Look)).map_err(errors::client)
     }
 
     /// Takes up to `most` messages from the buffer.
@@ -412,29 +400,6 @@ impl Drop for Claim<'_> {
 
 fn busy() -> ClientError {
     ClientError::Invalid("another thread is using this consumer: a consumer serves one thread at a time".into())
-}
-
-impl Close for Inner {
-    /// Closes the consumer with its client, after the messages that `process` has in work.
-    fn close(self: Arc<Self>, within: Duration) -> Closing {
-        let processing = self.processing.borrow().clone();
-        let Some(processing) = processing else { return self.close_now(within) };
-        processing.must_close.store(true, Ordering::Release);
-        Box::pin(self.close_when_processed(within))
-    }
-}
-
-impl Inner {
-    /// Closes the consumer, even if `process` is running.
-    pub(crate) fn close_now(self: Arc<Self>, within: Duration) -> Closing {
-        self.closed.store(true, Ordering::Release);
-        self.closing.notify_waiters();
-        Box::pin(async move {
-            let mut reader = self.reader.lock().await;
-            self.give_back(&mut reader, None);
-            reader.close(within).await;
-        })
-    }
 }
 
 /// A call of `process`. While it runs, the consumer commits only what the processor reports as done.

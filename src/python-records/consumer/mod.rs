@@ -5,20 +5,25 @@
 //! |---|---|
 //! | this one | the two classes |
 //! | `inner` | the state of both |
+//! | `buffer` | the messages that Python has yet to take, and those in work |
+//! | `reading`, `seeks`, `closing` | polls and iteration, seeks, and the end |
 //! | `shared` | functions that both use |
 //! | `process` | `process`: the native part of `strandline/_process.py` |
 
+mod buffer;
+mod closing;
 mod inner;
 mod process;
+mod reading;
+mod seeks;
 mod shared;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use pyo3::exceptions::{PyStopAsyncIteration, PyTypeError};
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
 use strandline_client::consumer::Consumer as Reader;
@@ -26,19 +31,21 @@ use strandline_client::{self as client, ClientError};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::Scope;
 use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST};
-use strandline_python_runtime as runtime;
-use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::closing::{Ending, Taker};
+use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::types::Named;
 use strandline_python_runtime::{Home, convert, errors, types};
 use strandline_python_source::Source;
 use strandline_python_source::settings::Config;
 use tokio::sync::Notify;
 
+use crate::consumer::closing::Revoking;
+use crate::consumer::reading::later;
+use crate::consumer::seeks::Target;
 use crate::consumer::shared::CLOSE;
 use crate::message::Message;
-use inner::{Advanced, Callbacks, Ends, Inner, WAIT};
+use inner::{Callbacks, Ends, Inner};
 use shared::{Most, Shared, topic_names};
 
 pub use shared::{found_offset, found_time, wanted_times};
@@ -47,13 +54,13 @@ pub use shared::{found_offset, found_time, wanted_times};
 ///
 /// Created by `Cluster.consumer` and `Client.consumer`, or with a cluster's address: `Consumer("host:9092",
 /// "flights")`. With a `group_id` the consumer shares the topics' partitions with the group, and commits the offsets of
-/// returned messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
+/// finished messages regularly (`enable_auto_commit`) and on `close()`. Without a `group_id` it reads all current
 /// partitions of the topics. It starts at the end of the log unless there is a committed offset or
 /// `auto_offset_reset="earliest"`.
 ///
 /// Iteration waits for messages without limit, unless `stop_at_end` is set. Only one thread may use a consumer at a
-/// time, except that any thread may call `close()`. Methods that seek, pause or return a position raise
-/// `InvalidRequestError` for a partition that is not assigned.
+/// time, except that any thread or signal handler may call `close()`. Methods that seek, pause or return a position raise
+/// `InvalidRequestError` for a partition that is not assigned. A seek before the first assignment applies to it.
 ///
 /// Parameters
 /// ----------
@@ -126,6 +133,10 @@ impl ConsumerSpec<'_, '_> {
             callbacks: Mutex::default(),
             stop_at_end: self.stop_at_end,
             ends: Mutex::default(),
+            taker: Taker::default(),
+            early_seeks: Mutex::default(),
+            is_ending: AtomicBool::new(false),
+            revoking: tokio::sync::watch::Sender::new(Revoking::Idle),
             closed: AtomicBool::new(false),
             closing: Notify::new(),
             source: source.clone(),
@@ -187,63 +198,12 @@ pub fn group_offsets(
     })
 }
 
-/// Returns the coroutine of `poll` (with `most` and a timeout) or of an iteration (without a timeout), which end
-/// differently.
-fn later(
-    name: &'static str,
-    consumer: &Bound<'_, AsyncConsumer>,
-    most: Option<usize>,
-    poll: Option<Option<Duration>>,
-) -> PyResult<Coroutine> {
-    let inner = consumer.get().0.inner()?.clone();
-    let mut running: Option<Running<strandline_client::Result<Advanced>>> = None;
-    let mut deadline: Option<Option<Instant>> = None;
-    let mut waited = false;
-    Ok(Coroutine::of(name, consumer, move |py| {
-        if let Some(ended) = running.take()
-            && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
-        {
-            return Err(PyStopAsyncIteration::new_err(()));
-        }
-        inner.check_open()?;
-        if let Some(awaitable) = inner.run_callbacks(py)? {
-            return Ok(Step::Await(awaitable.unbind()));
-        }
-        let Some(timeout) = poll else {
-            let message = inner.buffer.lock().pop();
-            if let Some(message) = message {
-                return Ok(Step::Done(Py::new(py, message)?.into_any()));
-            }
-            let started =
-                running.insert(Running::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
-            return Ok(Step::Await(started.awaited(py)));
-        };
-        let messages = inner.take(most.unwrap_or(usize::MAX));
-        let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
-        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
-            return Ok(Step::Done(messages.into_pyobject(py)?.unbind()));
-        }
-        waited = true;
-        let started = running.insert(Running::start(py, inner.clone().advance(most, left, false), false)?);
-        Ok(Step::Await(started.awaited(py)))
-    }))
-}
-
 faces! {
     Shared
     waits {
-        /// Stop reading and leave the group; commits first if `enable_auto_commit` is set.
+        /// Stop reading and leave the group, after `on_revoke` and the commit, as `close` does.
         fn unsubscribe(&self, py) -> Call {
-            let inner = self.inner()?.clone();
-            let leaving = async move {
-                let mut reader = inner.acquire().await?;
-                inner.unresolved.lock().clear();
-                inner.give_back(&mut reader, None);
-                reader.unsubscribe().await;
-                Ok(())
-            };
-            Ok(Call::new(leaving, nothing).whole())
+            self.inner()?.unsubscribing(py)
         }
 
         /// Return the offset of the next message that the consumer will return; waits until it is known.
@@ -276,6 +236,10 @@ faces! {
         fn commit(&self, py, offsets: Option<&Bound<'_, PyAny>>) -> Call {
             let inner = self.inner()?.clone();
             let offsets = inner.offsets_to_commit(py, offsets)?;
+            match &offsets {
+                Some(offsets) => inner.buffer.lock().finish_before(offsets),
+                None => inner.buffer.lock().finish(),
+            }
             let committing = async move {
                 let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
                     let reader = inner.acquire_resolved().await?;
@@ -351,7 +315,9 @@ faces! {
 
         /// Leave the group and close the consumer; a second call does nothing.
         ///
-        /// It first commits the offsets after all returned messages, unless `enable_auto_commit=False`. During `process`
+        /// It first calls `on_revoke`, and then commits the finished messages, unless `enable_auto_commit=False`. The
+        /// last messages that were returned are finished only if the thread or task that took them closes the consumer,
+        /// and neither an exception nor a signal is being handled. Otherwise the group gets them again. During `process`
         /// it lets the messages in work end, and commits those that are done.
         ///
         /// Parameters
@@ -360,8 +326,7 @@ faces! {
         ///     The longest time that this may take, in seconds.
         #[pyo3(signature = (timeout=30.0))]
         fn close(&self, py, timeout: f64) -> Call {
-            let (inner, within) = (self.inner()?.clone(), convert::timeout(Some(timeout))?.unwrap_or(CLOSE));
-            Ok(Call::raw(inner.close_after_processing(py, within)?, nothing).whole())
+            self.inner()?.closing(py, Ending::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }
     }
     plain {
@@ -379,7 +344,7 @@ faces! {
         /// on_assign : callable, optional
         ///     Called after partitions were assigned.
         /// on_revoke : callable, optional
-        ///     Called before partitions are revoked: offsets can still be committed.
+        ///     Called before partitions are revoked, also by `close` and `unsubscribe`: offsets can still be committed.
         /// on_lost : callable, optional
         ///     Called when the partitions already belong to another member; by default `on_revoke`.
         ///
@@ -420,7 +385,9 @@ faces! {
             inner.give_back(&mut reader, None);
             inner.unresolved.lock().clear();
             *inner.ends.lock() = Ends { shared: true, ..Ends::default() };
-            reader.assign(types::names(partitions)).map_err(errors::client)
+            reader.assign(types::names(partitions)).map_err(errors::client)?;
+            inner.apply_early_seeks(&mut reader);
+            Ok(())
         }
 
         /// Return the subscribed topics; for a pattern, the topics that match now.
@@ -440,8 +407,7 @@ faces! {
         /// partition : TopicPartition
         /// offset : int
         fn seek(&self, py, partition: Named, offset: Offset) -> () {
-            let seek = |reader: &mut Reader, all: &[_]| all.iter().try_for_each(|name| reader.seek(name, offset));
-            self.seek_with(py, vec![partition.0], seek)
+            self.inner()?.seek(py, vec![partition.0], Target::Offset(offset))
         }
 
         /// Continue from the first available record.
@@ -452,7 +418,7 @@ faces! {
         ///     By default all assigned partitions.
         #[pyo3(signature = (partitions=None))]
         fn seek_to_beginning(&self, py, partitions: Option<Vec<Named>>) -> () {
-            self.seek_with(py, types::names(partitions.unwrap_or_default()), |reader, all| reader.seek_to_beginning(all))
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
         }
 
         /// Continue after the last record.
@@ -463,7 +429,7 @@ faces! {
         ///     By default all assigned partitions.
         #[pyo3(signature = (partitions=None))]
         fn seek_to_end(&self, py, partitions: Option<Vec<Named>>) -> () {
-            self.seek_with(py, types::names(partitions.unwrap_or_default()), |reader, all| reader.seek_to_end(all))
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
         }
 
         /// Continue from the first record at or after a time; from the end if there is none.
@@ -477,9 +443,7 @@ faces! {
         #[pyo3(signature = (timestamp, partitions=None))]
         fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Vec<Named>>) -> () {
             let timestamp = convert::timestamp(timestamp)?;
-            self.seek_with(py, types::names(partitions.unwrap_or_default()), |reader, all| {
-                reader.seek_to_timestamp(all, timestamp)
-            })
+            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
         }
 
         /// Return no messages of these partitions until they are resumed.
@@ -570,22 +534,7 @@ faces! {
             text_signature = "($self, max_records=None, timeout=1.0)"
         )]
         fn poll(&self, py: Python<'_>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Vec<Message>> {
-            let inner = self.0.inner()?;
-            let most = shared::most(max_records)?;
-            let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
-            let mut waited = false;
-            loop {
-                inner.check_open()?;
-                inner.check_not_processing()?;
-                inner.run_callbacks(py)?;
-                let messages = inner.take(most.unwrap_or(usize::MAX));
-                let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
-                if !messages.is_empty() || (left.is_zero() && waited) {
-                    return Ok(messages);
-                }
-                waited = true;
-                runtime::wait(py, inner.clone().advance(most, left, false))?.map_err(errors::client)?;
-            }
+            reading::poll(py, self.0.inner()?, shared::most(max_records)?, convert::timeout(timeout)?)
         }
 
         fn __iter__(slf: Py<Self>) -> PyResult<Py<Self>> {
@@ -596,16 +545,7 @@ faces! {
 
         #[inline]
         fn __next__(&self, py: Python<'_>) -> PyResult<Option<Message>> {
-            let inner = self.0.inner()?;
-            if !inner.closed.load(Ordering::Relaxed) {
-                let mut buffer = inner.buffer.lock();
-                if buffer.events.is_empty()
-                    && let Some(message) = buffer.pop()
-                {
-                    return Ok(Some(message));
-                }
-            }
-            next(py, inner)
+            reading::next(py, self.0.inner()?)
         }
 
         fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -614,7 +554,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-            self.close(py, CLOSE.as_secs_f64()).map(drop)
+            self.0.inner()?.closing(py, Ending::of_block(_exception), CLOSE)?.wait(py).map(drop)
         }
 
         fn __repr__(&self) -> PyResult<String> {
@@ -673,27 +613,12 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-            AsyncConsumer::close(slf, CLOSE.as_secs_f64())
+            let closing = slf.get().0.inner()?.closing(slf.py(), Ending::of_block(_exception), CLOSE)?;
+            Ok(closing.later("AsyncConsumer.close", slf))
         }
 
         fn __repr__(&self) -> PyResult<String> {
             self.0.repr("AsyncConsumer")
-        }
-    }
-}
-
-#[cold]
-fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
-    loop {
-        inner.check_open()?;
-        inner.check_not_processing()?;
-        inner.run_callbacks(py)?;
-        if let Some(message) = inner.buffer.lock().pop() {
-            return Ok(Some(message));
-        }
-        let waiting = inner.clone().advance(None, WAIT, inner.stop_at_end);
-        if let Advanced::AtEnd = runtime::wait(py, waiting)?.map_err(errors::client)? {
-            return Ok(None);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use pyo3::IntoPyObjectExt;
@@ -49,6 +49,8 @@ impl Polling {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
         };
         let messages = self.inner.take(usize::MAX);
+        // The processor keeps its own account of the messages in work.
+        self.inner.buffer.lock().finish();
         if !messages.is_empty() {
             return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
         }
@@ -86,31 +88,6 @@ impl Inner {
             Some(processor) => shared::offsets(Some(&processor.call_method0("offsets")?)),
             None => shared::offsets(offsets),
         }
-    }
-
-    /// Returns the future that closes the consumer, after `process` has ended with the messages in work.
-    pub(crate) fn close_after_processing(
-        self: Arc<Self>,
-        py: Python<'_>,
-        within: Duration,
-    ) -> PyResult<impl Future<Output = ()> + Send + use<>> {
-        // A handler cannot wait for its own end. The processor closes the consumer then.
-        let is_outside =
-            self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
-        Ok(async move {
-            if is_outside {
-                self.close_when_processed(within).await;
-            }
-        })
-    }
-
-    /// Waits for the end of `process`, and closes the consumer.
-    pub(crate) async fn close_when_processed(self: Arc<Self>, within: Duration) {
-        let (began, mut processing) = (Instant::now(), self.processing.subscribe());
-        let ended = async { processing.wait_for(Option::is_none).await.is_ok() };
-        // Messages that take longer are not committed.
-        let _ = tokio::time::timeout(within.mul_f64(0.8), ended).await;
-        self.close_now(within.saturating_sub(began.elapsed())).await;
     }
 
     /// Passes the seeks of the program, and the end of the consumer's client, to the processor.
@@ -162,6 +139,7 @@ faces! {
             if inner.processing.borrow().is_some() {
                 return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
             }
+            inner.buffer.lock().finish();
             let auto_commit = reader.set_auto_commit(None);
             inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit, must_close: AtomicBool::new(false) })));
             inner.ends.lock().at.clear();
@@ -273,10 +251,10 @@ impl Consumer {
         let inner = self.0.inner()?;
         let mut polling = Polling::new(inner, inbox, seconds)?;
         loop {
-            inner.check_open()?;
+            inner.check_reading()?;
             inner.run_callbacks(py)?;
             let Some(waiting) = polling.step(py)? else { return Ok(false) };
-            if let Advanced::AtEnd = runtime::wait(py, waiting)?.map_err(errors::client)? {
+            if let Advanced::AtEnd = Inner::wait(py, waiting)? {
                 return Ok(true);
             }
         }
@@ -333,7 +311,7 @@ impl AsyncConsumer {
             {
                 return true.into_py_any(py).map(Step::Done);
             }
-            inner.check_open()?;
+            inner.check_reading()?;
             if let Some(awaitable) = inner.run_callbacks(py)? {
                 return Ok(Step::Await(awaitable.unbind()));
             }

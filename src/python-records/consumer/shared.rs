@@ -8,8 +8,6 @@ use std::time::Duration;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use strandline_client as client;
-use strandline_client::consumer::Consumer as Reader;
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, ListedOffset};
 use strandline_python_runtime as runtime;
@@ -55,7 +53,10 @@ impl Shared {
                 if inner.shared {
                     return Ok(());
                 }
-                let resolved = runtime::wait(py, inner.resolve(&mut reader))?;
+                drop(reader);
+                let resolving = inner.clone();
+                let resolving = async move { resolving.acquire_resolved().await.map(drop) };
+                let resolved = runtime::handlers::wait_on_runtime(py, Box::pin(resolving))?;
                 inner.unresolved.lock().clear();
                 resolved.map_err(errors::client)
             }
@@ -85,23 +86,6 @@ impl Shared {
             let result = types::by_partition(py, &found, |listed| Ok(value(py, listed)?.into_bound(py)))?;
             Ok(result.into_any().unbind())
         }))
-    }
-
-    /// Seeks, and drops the buffered messages of the old position.
-    pub(crate) fn seek_with(
-        &self,
-        py: Python<'_>,
-        partitions: Vec<TopicPartition>,
-        seek: impl FnOnce(&mut Reader, &[TopicPartition]) -> client::Result<()>,
-    ) -> PyResult<()> {
-        let inner = self.inner()?;
-        let mut reader = inner.reader(py)?;
-        let all = if partitions.is_empty() { reader.assignment() } else { partitions };
-        seek(&mut reader, &all).map_err(errors::client)?;
-        let mut buffer = inner.buffer.lock();
-        buffer.forget(&all);
-        buffer.sought.extend(all);
-        Ok(())
     }
 
     pub(super) fn repr(&self, class: &str) -> PyResult<String> {

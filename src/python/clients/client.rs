@@ -15,6 +15,7 @@ use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec}
 use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
 use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::closing::Ending;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::tokens::Provider;
 use strandline_python_runtime::{Home, convert};
@@ -121,9 +122,10 @@ impl Client {
         self.source.get()
     }
 
-    fn closing(&self) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
         let source = self.source.get()?.clone();
-        Ok(Call::raw(async move { source.close(CLOSE_CLIENTS).await }, nothing).whole())
+        let callbacks = source.begin_close(py, ending)?;
+        Ok(Call::raw(async move { source.close(CLOSE_CLIENTS).await }, nothing).whole().after(callbacks))
     }
 }
 
@@ -163,7 +165,7 @@ impl Client {
 
     /// Close the producers and consumers that this client created; a second call does nothing.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.closing()?.wait(py).map(drop)
+        self.closing(py, Ending::Call)?.wait(py).map(drop)
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -172,7 +174,7 @@ impl Client {
 
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-        self.close(py)
+        self.closing(py, Ending::of_block(_exception))?.wait(py).map(drop)
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
@@ -182,7 +184,7 @@ impl Client {
     /// Closes the client as `close` does, without blocking the event loop.
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-        Ok(slf.get().closing()?.later("Client.__aexit__", slf))
+        Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Client.__aexit__", slf))
     }
 
     fn __repr__(&self) -> PyResult<String> {

@@ -29,6 +29,7 @@ use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
+use strandline_python_runtime::closing::Ending;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::{Home, convert, errors};
@@ -155,9 +156,10 @@ impl Cluster {
 }
 
 impl Cluster {
-    fn closing(&self) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
         let (brokers, source) = self.inner.get()?;
         let (brokers, source) = (brokers.clone(), source.clone());
+        let callbacks = source.begin_close(py, ending)?;
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
             match brokers.take() {
@@ -169,7 +171,7 @@ impl Cluster {
             Ok(()) => Ok(py.None()),
             Err(sentence) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence)),
         });
-        Ok(closing.whole())
+        Ok(closing.whole().after(callbacks))
     }
 }
 
@@ -554,7 +556,7 @@ impl Cluster {
     /// Close the producers and consumers that this cluster created, stop its brokers, and delete a temporary data dir;
     /// a second call does nothing.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.closing()?.wait(py).map(drop)
+        self.closing(py, Ending::Call)?.wait(py).map(drop)
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -563,7 +565,7 @@ impl Cluster {
 
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-        self.close(py)
+        self.closing(py, Ending::of_block(_exception))?.wait(py).map(drop)
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
@@ -573,7 +575,7 @@ impl Cluster {
     /// Closes the cluster as `close` does, without blocking the event loop.
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-        Ok(slf.get().closing()?.later("Cluster.__aexit__", slf))
+        Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Cluster.__aexit__", slf))
     }
 
     fn __repr__(&self) -> PyResult<String> {

@@ -1,0 +1,122 @@
+"""The facts about the end of a client that only Python has: whether it is orderly, and how a task has ended.
+
+`src/python-runtime/closing.rs` decides with them whether the messages in work are finished.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import weakref
+from typing import TYPE_CHECKING, Any
+
+from strandline._strandline import _at_exit
+
+if TYPE_CHECKING:
+    import asyncio
+    from types import FrameType
+
+# The outermost frame of the main thread.
+_program: FrameType | None = None
+_TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.WeakKeyDictionary()
+
+
+def watch_exit() -> None:
+    """Prepare for the end of this process, because it has a client."""
+    global _program
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    while frame is not None:
+        _program, frame = frame, frame.f_back
+    if "multiprocessing.util" in sys.modules:
+        _CHILD_EXIT.register()
+
+
+class _ChildExit:
+    """Closes the clients of a child of `multiprocessing`, which may end without the hooks of `atexit`."""
+
+    def __init__(self) -> None:
+        self.finalizer: Any = None
+
+    def register(self) -> None:
+        """Add the hook to this process, unless it has it."""
+        from multiprocessing import util
+
+        if self.finalizer is None:
+            # A new child drops all finalizers, also those from the import of its main module.
+            util.register_after_fork(self, _ChildExit.register)
+        if self.finalizer is None or not self.finalizer.still_active():
+            # With a negative priority, it runs after the process has joined its own children.
+            self.finalizer = util.Finalize(None, self.run, exitpriority=-1000)
+
+    def run(self) -> None:
+        """Close the clients after the other threads have ended, as the interpreter's exit does."""
+        from multiprocessing import parent_process
+
+        if parent_process() is not None:
+            threading._shutdown()  # type: ignore[attr-defined]
+            _at_exit()
+
+
+_CHILD_EXIT = _ChildExit()
+
+
+def has_program_returned() -> bool:
+    """Return whether the program has run to its last line. An exception or `sys.exit` may have interrupted its work."""
+    from opcode import opname
+
+    return _program is not None and opname[_program.f_code.co_code[_program.f_lasti]].startswith("RETURN_")
+
+
+def is_orderly_call() -> bool:
+    """Return whether the caller handles neither an exception nor a signal, both of which interrupt its work."""
+    if sys.exc_info()[1] is not None:
+        return False
+    frame = sys._getframe() if threading.current_thread() is threading.main_thread() else None
+    while frame is not None:
+        if _is_signal_handler(frame):
+            return False
+        frame = frame.f_back
+    return True
+
+
+def _is_signal_handler(frame: FrameType) -> bool:
+    """Return whether Python has called this function for a signal: it then passes the frame that it has interrupted."""
+    import inspect
+
+    if frame.f_back is None or (frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS):
+        return False
+    names, more, _, values = inspect.getargvalues(frame)
+    rest = values.get(more) if more else None
+    arguments = [*map(values.get, names), *(rest if isinstance(rest, tuple) else ())]
+    return any(argument is frame.f_back for argument in arguments)
+
+
+class TaskEnd:
+    """How a task has ended. It does not keep the task alive, which may hold the client."""
+
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        """Watch a task that is running."""
+        self.task = weakref.ref(task)
+        self.has_returned = False
+        task.add_done_callback(self._note)
+
+    def _note(self, task: asyncio.Task[Any]) -> None:
+        # `task.exception()` would keep asyncio from logging an exception that nothing has retrieved.
+        self.has_returned = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
+
+    def is_here_or_has_returned(self) -> bool:
+        """Return whether it is the current task, or has ended without an exception."""
+        if (task := self.task()) is not None:
+            self._note(task)
+        return self.has_returned or task_end() is self
+
+
+def task_end() -> TaskEnd | None:
+    """Return the `TaskEnd` of the current task; None outside of a task."""
+    try:
+        task = sys.modules["asyncio"].current_task()
+    except (KeyError, RuntimeError):
+        return None
+    if task is None:
+        return None
+    return _TASK_ENDS.get(task) or _TASK_ENDS.setdefault(task, TaskEnd(task))

@@ -1,0 +1,136 @@
+//! The messages between the Rust client's consumer and Python: those that Python has yet to take, and those in work.
+//!
+//! A message is in work from when Python takes it until Python asks for more, commits it, or ends in an orderly way.
+
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+
+use strandline_client::consumer::RebalanceEvent;
+use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::offsets::CommittedOffset;
+
+use crate::message::{Message, MessageBatch};
+
+/// Messages that were fetched but not returned to Python yet.
+#[derive(Default)]
+pub(crate) struct Buffer {
+    batches: VecDeque<Arc<MessageBatch>>,
+    /// The index of the next message in the first batch.
+    next: usize,
+    /// Rebalances that were not passed to the callbacks yet.
+    pub(crate) events: VecDeque<RebalanceEvent>,
+    /// The partitions in which the program has set the position. `process` leaves out none of their messages.
+    pub(crate) sought: HashSet<TopicPartition>,
+    /// The partitions that the callbacks know as assigned.
+    pub(crate) announced: BTreeSet<TopicPartition>,
+    /// The messages that Python has taken last: each batch with the index of the first of them.
+    in_work: Vec<(Arc<MessageBatch>, usize)>,
+    /// Whether an end has shown that those are not finished.
+    is_unfinished: bool,
+}
+
+impl Buffer {
+    #[inline]
+    pub(crate) fn pop(&mut self) -> Option<Message> {
+        let batch = self.batches.front()?;
+        let message = Message::new(batch, self.next);
+        if !self.in_work.last().is_some_and(|(last, _)| Arc::ptr_eq(last, batch)) {
+            self.in_work.push((batch.clone(), self.next));
+        }
+        self.next += 1;
+        if self.next >= batch.len() {
+            self.next = 0;
+            self.batches.pop_front();
+        }
+        Some(message)
+    }
+
+    pub(crate) fn extend(&mut self, batches: Vec<Arc<MessageBatch>>) {
+        self.batches.extend(batches);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns, for each partition with messages in the buffer, the offset and epoch of the first message, and the
+    /// offset after the last.
+    pub(crate) fn places(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
+        let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
+        for (index, batch) in self.batches.iter().enumerate() {
+            let committed = position(batch, if index == 0 { self.next } else { 0 });
+            let place = places.entry(batch.partition()).or_insert((committed, 0));
+            place.1 = batch.next_offset();
+        }
+        places
+    }
+
+    /// Drops the messages of these partitions from the buffer.
+    pub(crate) fn forget(&mut self, partitions: &[TopicPartition]) {
+        if self.batches.front().is_some_and(|first| partitions.contains(&first.partition())) {
+            self.next = 0;
+        }
+        self.batches.retain(|batch| !partitions.contains(&batch.partition()));
+    }
+
+    /// Notes that the messages in work are finished, unless an end has shown the opposite.
+    #[inline]
+    pub(crate) fn finish(&mut self) {
+        if !self.is_unfinished {
+            self.in_work.clear();
+        }
+    }
+
+    /// Notes that the messages before these offsets are finished.
+    pub(crate) fn finish_before(&mut self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
+        self.in_work.retain_mut(|(batch, first)| {
+            let Some(end) = offsets.get(&batch.partition()) else { return true };
+            *first = (*first..batch.len()).find(|index| batch.offset(*index) >= end.offset).unwrap_or(batch.len());
+            *first < batch.len()
+        });
+    }
+
+    /// Drops all messages of these partitions, also those in work, because the program has set their positions.
+    pub(crate) fn restart(&mut self, partitions: &[TopicPartition]) {
+        self.forget(partitions);
+        self.in_work.retain(|(batch, _)| !partitions.contains(&batch.partition()));
+        self.sought.extend(partitions.iter().cloned());
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.in_work.is_empty()
+    }
+
+    /// Notes what an end has shown about the messages in work.
+    pub(crate) fn settle(&mut self, is_finished: bool) {
+        self.is_unfinished |= !is_finished;
+        self.finish();
+    }
+
+    /// Returns whether there are messages in work about which no end has shown anything.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.has_work() && !self.is_unfinished
+    }
+
+    /// Returns the first unfinished message of each partition, if an end has shown that there are any.
+    pub(crate) fn unfinished(&self) -> HashMap<TopicPartition, CommittedOffset> {
+        let in_work = self.in_work.iter().rev().filter(|_| self.is_unfinished);
+        in_work.map(|(batch, first)| (batch.partition(), position(batch, *first))).collect()
+    }
+
+    /// Returns the first message in work of each partition, and forgets the assignment.
+    pub(crate) fn end_subscription(&mut self) -> HashMap<TopicPartition, CommittedOffset> {
+        self.is_unfinished = true;
+        let unfinished = self.unfinished();
+        self.is_unfinished = false;
+        self.in_work.clear();
+        self.announced.clear();
+        self.events.clear();
+        unfinished
+    }
+}
+
+/// Returns the position of a message.
+fn position(batch: &MessageBatch, index: usize) -> CommittedOffset {
+    CommittedOffset { leader_epoch: batch.leader_epoch(), ..CommittedOffset::new(batch.offset(index)) }
+}

@@ -1,0 +1,158 @@
+//! How a consumer ends, by `close` or `unsubscribe`: `on_revoke`, the commit, and leaving the group.
+//!
+//! The commit covers only finished messages. The last messages that the program took are finished if it has committed
+//! them, or if [`Taker::has_finished`](runtime::closing::Taker::has_finished) says so. Nothing is committed while
+//! `on_revoke` has not run to its end, because that is where programs store what they have collected.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use pyo3::prelude::*;
+use strandline_client::consumer::Consumer as Reader;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::closing::{Ending, LastCallback};
+use strandline_python_runtime::log::Level;
+use strandline_python_runtime::{Close, Closing, log, types};
+
+use crate::consumer::inner::Inner;
+
+/// The state of the call of `on_revoke` at an end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Revoking {
+    Idle,
+    Running,
+    Failed,
+}
+
+impl Inner {
+    /// Returns the call that closes the consumer.
+    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, ending: Ending, within: Duration) -> PyResult<Call> {
+        // A handler of `process` cannot wait for its own end. The processor closes the consumer then.
+        let is_outside =
+            self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
+        let callback = self.clone().begin_close(py, ending)?;
+        let closing = self.clone().close(within);
+        let closing = async move {
+            if is_outside {
+                closing.await;
+            }
+        };
+        Ok(Call::raw(closing, nothing).whole().after(callback))
+    }
+
+    /// Returns the call that ends the subscription.
+    pub(crate) fn unsubscribing(self: &Arc<Self>, py: Python<'_>) -> PyResult<Call> {
+        self.check_open()?;
+        let callback = if self.processing.borrow().is_some() { None } else { self.last_callback(py, Ending::Call)? };
+        let inner = self.clone();
+        let leaving = async move {
+            let mut reader = inner.acquire().await?;
+            inner.unresolved.lock().clear();
+            let auto_commit = inner.prepare_last_commit(&mut reader);
+            reader.unsubscribe().await;
+            reader.set_auto_commit(auto_commit);
+            inner.revoking.send_replace(Revoking::Idle);
+            Ok(())
+        };
+        Ok(Call::new(leaving, nothing).whole().after(callback))
+    }
+
+    /// Decides whether the messages in work are finished, and returns the call of `on_revoke` if it is due.
+    fn last_callback(self: &Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+        let is_working = self.buffer.lock().has_work();
+        let is_finished = !is_working || self.taker.has_finished(py, ending)?;
+        self.buffer.lock().settle(is_finished);
+        let callbacks = self.callbacks.lock().clone();
+        let Some(callback) = callbacks.revoke.as_ref().filter(|_| self.is_revoke_due()) else { return Ok(None) };
+        self.revoking.send_replace(Revoking::Running);
+        let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced).into_iter().collect();
+        let inner = self.clone();
+        let ended = move |has_run| {
+            inner.revoking.send_replace(if has_run { Revoking::Idle } else { Revoking::Failed });
+        };
+        Ok(Some(LastCallback::new(
+            callback.clone_ref(py),
+            types::partitions(py, &partitions)?.into_any().unbind(),
+            ended,
+        )))
+    }
+
+    fn is_revoke_due(&self) -> bool {
+        let has_callback = self.callbacks.lock().revoke.is_some();
+        has_callback && !self.buffer.lock().announced.is_empty()
+    }
+
+    /// Sets the positions back to the first unfinished messages. Without the call of `on_revoke` that is due, it turns the
+    /// last commit off. Returns the interval of the consumer's own commits.
+    fn prepare_last_commit(&self, reader: &mut Reader) -> Option<Duration> {
+        let (auto_commit, revoking) = (reader.config().auto_commit, *self.revoking.borrow());
+        if revoking != Revoking::Idle || self.is_revoke_due() {
+            reader.set_auto_commit(None);
+        }
+        self.give_back(reader, None);
+        for (name, first) in self.buffer.lock().end_subscription() {
+            // A partition that is no longer assigned belongs to another member.
+            let _ = reader.seek(&name, first.offset);
+        }
+        auto_commit
+    }
+
+    /// Waits until `process` has ended, and until `on_revoke` has run, which another thread or the processor may call.
+    async fn until_idle(&self) {
+        let (mut processing, mut revoking) = (self.processing.subscribe(), self.revoking.subscribe());
+        let running = processing.borrow().clone();
+        if let Some(running) = &running {
+            running.must_close.store(true, Ordering::Release);
+        }
+        let _ = processing.wait_for(Option::is_none).await;
+        let is_expected = || running.is_some() && self.is_revoke_due();
+        let _ = revoking.wait_for(|state| *state != Revoking::Running && !is_expected()).await;
+    }
+
+    /// Ends the waits for messages. Returns whether this is the first call.
+    fn stop_reading(&self) -> bool {
+        let is_first = !self.is_ending.swap(true, Ordering::AcqRel);
+        self.closing.notify_waiters();
+        is_first
+    }
+}
+
+impl Close for Inner {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+        if self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        runtime::handlers::end_interrupted_waits(py);
+        // At the exit, other threads get no error to print unless a callback needs the consumer.
+        if ending != Ending::Exit || self.is_revoke_due() {
+            self.stop_reading();
+        }
+        self.last_callback(py, ending)
+    }
+
+    fn close(self: Arc<Self>, within: Duration) -> Closing {
+        Box::pin(async move {
+            let began = Instant::now();
+            // Messages that take longer are not committed.
+            let _ = tokio::time::timeout(within.mul_f64(0.8), self.until_idle()).await;
+            self.stop_reading();
+            self.closed.store(true, Ordering::Release);
+            let left = || within.saturating_sub(began.elapsed());
+            let Ok(mut reader) = tokio::time::timeout(left(), self.claim()).await else { return };
+            let is_undecided = self.buffer.lock().is_undecided();
+            if let Some(group) = reader.config().group_id.as_ref().filter(|_| is_undecided)
+                && reader.config().auto_commit.is_some()
+            {
+                let sentence = format!(
+                    "a consumer of group {group} was dropped without close(), so its last messages will be delivered \
+                     again: use it in a `with` block, or close it"
+                );
+                log::soon(Level::Warning, sentence);
+            }
+            self.prepare_last_commit(&mut reader);
+            reader.close(left()).await;
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Polls and iteration, for threads and for asyncio. Asking for messages finishes those that were taken before.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use pyo3::exceptions::PyStopAsyncIteration;
+use pyo3::prelude::*;
+use strandline_python_runtime::awaitable::Running;
+use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::errors;
+
+use crate::consumer::AsyncConsumer;
+use crate::consumer::inner::{Advanced, Inner, WAIT};
+use crate::message::Message;
+
+/// Returns up to `most` messages, or waits for some until the timeout.
+pub(super) fn poll(
+    py: Python<'_>,
+    inner: &Arc<Inner>,
+    most: Option<usize>,
+    timeout: Option<Duration>,
+) -> PyResult<Vec<Message>> {
+    inner.taker.note_thread();
+    inner.buffer.lock().finish();
+    let deadline = timeout.map(|timeout| Instant::now() + timeout);
+    let mut waited = false;
+    loop {
+        inner.check_reading()?;
+        inner.check_not_processing()?;
+        inner.run_callbacks(py)?;
+        let messages = inner.take(most.unwrap_or(usize::MAX));
+        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (left.is_zero() && waited) {
+            return Ok(messages);
+        }
+        waited = true;
+        Inner::wait(py, inner.clone().advance(most, left, false))?;
+    }
+}
+
+/// Returns the next message; `None` at the end of an iteration with an end.
+#[inline]
+pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
+    inner.taker.note_thread();
+    {
+        let mut buffer = inner.buffer.lock();
+        buffer.finish();
+        if !inner.is_ending.load(Ordering::Relaxed)
+            && buffer.events.is_empty()
+            && let Some(message) = buffer.pop()
+        {
+            return Ok(Some(message));
+        }
+    }
+    wait_for_next(py, inner)
+}
+
+#[cold]
+fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
+    loop {
+        inner.check_reading()?;
+        inner.check_not_processing()?;
+        inner.run_callbacks(py)?;
+        if let Some(message) = inner.buffer.lock().pop() {
+            return Ok(Some(message));
+        }
+        if let Advanced::AtEnd = Inner::wait(py, inner.clone().advance(None, WAIT, inner.stop_at_end))? {
+            return Ok(None);
+        }
+    }
+}
+
+/// Returns the coroutine of `poll` (with `most` and a timeout) or of an iteration (without a timeout), which end
+/// differently.
+pub(super) fn later(
+    name: &'static str,
+    consumer: &Bound<'_, AsyncConsumer>,
+    most: Option<usize>,
+    poll: Option<Option<Duration>>,
+) -> PyResult<Coroutine> {
+    let inner = consumer.get().0.inner()?.clone();
+    inner.taker.note_task(consumer.py())?;
+    let mut is_new = true;
+    let mut running: Option<Running<strandline_client::Result<Advanced>>> = None;
+    let mut deadline: Option<Option<Instant>> = None;
+    let mut waited = false;
+    Ok(Coroutine::of(name, consumer, move |py| {
+        if let Some(ended) = running.take()
+            && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
+        {
+            return Err(PyStopAsyncIteration::new_err(()));
+        }
+        if std::mem::take(&mut is_new) {
+            inner.buffer.lock().finish();
+        }
+        inner.check_reading()?;
+        if let Some(awaitable) = inner.run_callbacks(py)? {
+            return Ok(Step::Await(awaitable.unbind()));
+        }
+        let Some(timeout) = poll else {
+            let message = inner.buffer.lock().pop();
+            if let Some(message) = message {
+                return Ok(Step::Done(Py::new(py, message)?.into_any()));
+            }
+            let started =
+                running.insert(Running::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
+            return Ok(Step::Await(started.awaited(py)));
+        };
+        let messages = inner.take(most.unwrap_or(usize::MAX));
+        let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
+        let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
+            return Ok(Step::Done(messages.into_pyobject(py)?.unbind()));
+        }
+        waited = true;
+        let started = running.insert(Running::start(py, inner.clone().advance(most, left, false), false)?);
+        Ok(Step::Await(started.awaited(py)))
+    }))
+}

@@ -1,0 +1,198 @@
+//! How clients end. Whatever begins an end (`close()`, the end of a block, the end of the program), it has two steps:
+//!
+//! 1. With the GIL, [`Close::begin_close`] decides whether the messages in work are finished, and returns the callback that
+//!    is due. The caller runs or awaits that callback.
+//! 2. Without the GIL, [`Close::close`] sends, commits and leaves.
+//!
+//! A client that is dropped has only the second step. Without the first, nothing in work counts as finished.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::PyTuple;
+
+/// The time that an object has beyond its limit, to report what it could not do.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// A future that borrows nothing.
+pub type Closing = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Something that its owner closes, or otherwise the interpreter's exit.
+pub trait Close: Send + Sync {
+    /// Begins to close it, and returns the callback that must run before [`Close::close`].
+    fn begin_close(self: Arc<Self>, _py: Python<'_>, _ending: Ending) -> PyResult<Option<LastCallback>> {
+        Ok(None)
+    }
+
+    /// Closes it, in about the given time; a second call does nothing.
+    fn close(self: Arc<Self>, within: Duration) -> Closing;
+
+    /// Returns whether this is a broker. Clients are closed before brokers.
+    fn is_broker(&self) -> bool {
+        false
+    }
+}
+
+/// What began an end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// A call of `close` or `unsubscribe`.
+    Call,
+    /// The end of a `with` block without an exception.
+    Block,
+    /// An exception that leaves a `with` block.
+    Error,
+    /// The end of the process.
+    Exit,
+}
+
+impl Ending {
+    /// Returns the ending for the arguments of `__exit__`.
+    pub fn of_block(exception: &Bound<'_, PyTuple>) -> Ending {
+        if exception.iter().all(|part| part.is_none()) { Ending::Block } else { Ending::Error }
+    }
+}
+
+/// The thread or asyncio task that took the last messages of a client.
+#[derive(Default)]
+pub struct Taker {
+    thread: AtomicU64,
+    /// A `TaskEnd` of `_closing.py`.
+    task: Mutex<Option<Py<PyAny>>>,
+}
+
+impl Taker {
+    /// Notes that this thread takes messages.
+    #[inline]
+    pub fn note_thread(&self) {
+        self.thread.store(this_thread(), Ordering::Relaxed);
+    }
+
+    /// Notes that the current task takes messages.
+    pub fn note_task(&self, py: Python<'_>) -> PyResult<()> {
+        self.note_thread();
+        let task = module(py)?.call_method0(pyo3::intern!(py, "task_end"))?;
+        // The former object is dropped after the lock is released.
+        let _former = self.task.lock().replace(task.unbind());
+        Ok(())
+    }
+
+    /// Returns whether this end shows that the taker has finished its messages.
+    pub fn has_finished(&self, py: Python<'_>, ending: Ending) -> PyResult<bool> {
+        let task = self.task.lock().as_ref().map(|task| task.clone_ref(py));
+        let is_taker = match task.filter(|task| !task.is_none(py)) {
+            Some(task) => task.call_method0(py, "is_here_or_has_returned")?.is_truthy(py)?,
+            None => self.thread.load(Ordering::Relaxed) == this_thread(),
+        };
+        match ending {
+            Ending::Call if is_taker => module(py)?.call_method0("is_orderly_call")?.is_truthy(),
+            Ending::Exit if is_taker => module(py)?.call_method0("has_program_returned")?.is_truthy(),
+            Ending::Block => Ok(is_taker),
+            Ending::Call | Ending::Exit | Ending::Error => Ok(false),
+        }
+    }
+}
+
+/// Returns a number that no other thread has or had.
+#[inline]
+fn this_thread() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    thread_local!(static THIS: u64 = NEXT.fetch_add(1, Ordering::Relaxed));
+    THIS.with(|this| *this)
+}
+
+fn module(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
+    static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+    Ok(MODULE.get_or_try_init(py, || py.import("strandline._closing").map(Bound::unbind))?.bind(py))
+}
+
+/// Makes sure that the end of this process closes its clients, also in a child of `multiprocessing`.
+pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
+    module(py)?.call_method0("watch_exit").map(drop)
+}
+
+/// The call of `on_revoke` with the partitions that a client still has.
+pub struct LastCallback {
+    callback: Py<PyAny>,
+    partitions: Py<PyAny>,
+    ended: Option<Box<dyn FnOnce(bool) + Send>>,
+}
+
+impl LastCallback {
+    /// Creates the call. `ended` is called once, with whether the callback has run to its end.
+    pub fn new(callback: Py<PyAny>, partitions: Py<PyAny>, ended: impl FnOnce(bool) + Send + 'static) -> LastCallback {
+        LastCallback { callback, partitions, ended: Some(Box::new(ended)) }
+    }
+
+    /// Calls the callback, and returns its result if that must be awaited.
+    pub(crate) fn start(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let returned = self.callback.bind(py).call1((&self.partitions,))?;
+        Ok(returned.hasattr("__await__")?.then(|| returned.unbind()))
+    }
+
+    /// Reports that the callback has run to its end.
+    pub(crate) fn succeed(mut self) {
+        if let Some(ended) = self.ended.take() {
+            ended(true);
+        }
+    }
+
+    /// Runs the callback outside of an event loop.
+    pub(crate) fn run(self, py: Python<'_>) -> PyResult<()> {
+        let Some(awaitable) = self.start(py)? else {
+            self.succeed();
+            return Ok(());
+        };
+        if let Some(close) = awaitable.bind(py).getattr_opt("close")? {
+            close.call0()?;
+        }
+        let sentence = "the last offsets were not committed, because on_revoke is async and could not be awaited: close \
+                        the consumer with `await consumer.close()` or `async with`";
+        crate::log::now(py, crate::log::Level::Warning, sentence)
+    }
+}
+
+impl Drop for LastCallback {
+    fn drop(&mut self) {
+        if let Some(ended) = self.ended.take() {
+            ended(false);
+        }
+    }
+}
+
+/// Objects that may have to be closed. It holds only weak references.
+#[derive(Default)]
+pub struct Registry(Mutex<Vec<Weak<dyn Close>>>);
+
+impl Registry {
+    /// Adds an object.
+    pub fn add(&self, it: &Arc<impl Close + 'static>) {
+        let it: Weak<dyn Close> = Arc::downgrade(&(it.clone() as Arc<dyn Close>));
+        let mut open = self.0.lock();
+        open.retain(|known| known.strong_count() > 0);
+        open.push(it);
+    }
+
+    /// Begins to close all objects, and returns their callbacks.
+    pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
+        let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        open.into_iter().filter_map(|it| it.begin_close(py, ending).transpose()).collect()
+    }
+
+    /// Closes all objects, clients first; an object that is not closed in time is left as it is.
+    pub async fn close(&self, within: Duration) {
+        let open: Vec<_> = self.0.lock().drain(..).filter_map(|weak| weak.upgrade()).collect();
+        let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
+        let end = Instant::now() + within;
+        for (them, share) in [(clients, 2), (brokers, 1)] {
+            let within = end.saturating_duration_since(Instant::now()) / share;
+            let all = futures_util::future::join_all(them.into_iter().map(|it| it.close(within)));
+            let _ = tokio::time::timeout(within + GRACE, all).await;
+        }
+    }
+}

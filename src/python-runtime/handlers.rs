@@ -1,0 +1,86 @@
+//! Waits that keep no lock from Python's signal handlers.
+//!
+//! Python runs a handler in the middle of a wait, on the same thread, and the handler may use the very client that waits.
+//! A future that may hold a client's lock is therefore awaited in one of two ways:
+//!
+//! | function | while a handler runs | for futures that |
+//! |---|---|---|
+//! | [`wait_on_runtime`] | the future goes on as a task | run once, such as a commit |
+//! | [`wait_or_yield`] | the future is dropped as soon as the handler needs a client | take messages, and can begin again |
+
+use std::any::Any;
+use std::thread::ThreadId;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+
+use crate::{TICK, handle, is_ending, join, outside};
+
+/// The futures whose threads run signal handlers. It is used only with the GIL, and Python runs only between two uses.
+static INTERRUPTED: Mutex<Vec<(ThreadId, Box<dyn Any + Send>)>> = Mutex::new(Vec::new());
+
+/// Drops the futures of the waits that signal handlers have interrupted, which releases their locks.
+pub fn end_interrupted_waits(_py: Python<'_>) {
+    let interrupted = std::mem::take(&mut *INTERRUPTED.lock());
+    drop(interrupted);
+}
+
+/// Leaks those futures in the child of a fork, because they belong to the parent's runtime.
+pub(crate) fn forget_interrupted_waits() {
+    std::mem::forget(std::mem::take(&mut *INTERRUPTED.lock()));
+}
+
+/// Waits for a future as [`wait`](crate::wait) does. Returns `None` if the future was dropped for a signal handler: the
+/// caller then begins again.
+pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'static, T>) -> PyResult<Option<T>> {
+    let (handle, mut future) = (handle()?, future);
+    end_interrupted_waits(py);
+    loop {
+        let ticked = outside(py, move || {
+            let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
+            // If the interpreter ends, this thread will not return, and closing may need what the future holds.
+            output.ok_or_else(|| (!is_ending()).then_some(future))
+        });
+        let pending = match ticked {
+            Ok(output) => return Ok(Some(output)),
+            Err(None) => return Ok(None),
+            Err(Some(pending)) => pending,
+        };
+        let thread = std::thread::current().id();
+        INTERRUPTED.lock().push((thread, Box::new(pending)));
+        let handled = py.check_signals();
+        let kept = {
+            let mut interrupted = INTERRUPTED.lock();
+            interrupted.iter().position(|(owner, _)| *owner == thread).map(|at| interrupted.swap_remove(at).1)
+        };
+        handled?;
+        match kept.and_then(|kept| kept.downcast().ok()) {
+            Some(kept) => future = *kept,
+            None => return Ok(None),
+        }
+    }
+}
+
+/// Waits for a future as [`wait`](crate::wait) does. If it is not done at once, it goes on as a task of the runtime.
+pub fn wait_on_runtime<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'static, T>) -> PyResult<T> {
+    let handle = handle()?;
+    end_interrupted_waits(py);
+    let first = outside(py, move || {
+        let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
+        output.ok_or_else(|| (!is_ending()).then(|| handle.spawn(future)))
+    });
+    let mut task = match first {
+        Ok(output) => return Ok(output),
+        Err(Some(task)) => task,
+        Err(None) => return Err(crate::shutting_down()),
+    };
+    let abort = task.abort_handle();
+    let joined = py.check_signals().and_then(|()| join(py, &mut task));
+    if joined.is_err() && !abort.is_finished() {
+        abort.abort();
+        // The program may use the client again at once, so the task must have released its locks.
+        outside(py, || drop(handle.block_on(task)));
+    }
+    joined
+}

@@ -1,0 +1,245 @@
+"""However a program ends, nothing is committed that it has not finished, and nothing that it has sent is dropped."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support.waiting import until
+
+PROGRAMS = Path(__file__).with_name("ending_programs.py")
+COMMAND = [sys.executable, "-m", "strandline"]
+EARLY = {"auto_offset_reset": "earliest"}
+
+ORDERLY = ["close", "block", "client block", "exit"]
+IN_WORK = ["exception", "block exception", "client exception", "finally", "Ctrl-C", "block Ctrl-C"]
+SIGNALS = ["handler closes", "handler exits", "thread closes"]
+IDLE = ["idle handler closes", "idle handler closes client", "idle thread closes", "idle Ctrl-C"]
+# The client, the end, and the offset that the group has afterwards. Offset 3 is in work; a poll returns two messages.
+READERS = [
+    *[("consumer", end, 10) for end in [*ORDERLY, "unsubscribe", *IDLE]],
+    *[("consumer", end, 3) for end in IN_WORK + SIGNALS],
+    *[("poll", end, 10) for end in ["close", "exit", "idle handler closes"]],
+    *[("poll", end, 2) for end in ["exception", "block exception", "handler closes"]],
+    *[("async consumer", end, 10) for end in ["close", "block", "client block"]],
+    *[("async consumer", end, 3) for end in ["exception", "block exception", "cancel", "cancel block"]],
+    ("stream", "block", 9),
+    ("stream", "exit", 9),
+    ("stream", "block exception", 3),
+    ("stream", "idle handler closes", 10),
+    ("stream", "idle thread closes", 10),
+]
+CHILDREN = ["fork", "kept in fork", "spawn", "forkserver"]
+PRODUCERS = [
+    *[("producer", end) for end in ["close", "block", "exit", "exception", "block Ctrl-C", *SIGNALS, *CHILDREN]],
+    *[("async producer", end) for end in ["block", "exit", "exception", "cancel block"]],
+]
+
+
+@pytest.fixture
+def ten(cluster: sl.Cluster, topic: sl.Topic) -> sl.Topic:
+    """A topic with ten records."""
+    with cluster.producer() as producer:
+        for number in range(10):
+            producer.send(topic.name, str(number))
+    return topic
+
+
+def run(cluster: sl.Cluster, client: str, end: str, topic: sl.Topic) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, str(PROGRAMS), client, end, cluster.bootstrap_servers, topic.name]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def committed(cluster: sl.Cluster, topic: sl.Topic) -> int:
+    """Return the offset of the group that is named like the topic; 0 without one."""
+    offsets = cluster.admin().list_offsets(topic.name)
+    return sum(offset.offset for offset in offsets.values())
+
+
+def members(cluster: sl.Cluster, topic: sl.Topic) -> int:
+    return len(cluster.admin().describe_groups([topic.name])[0].members)
+
+
+@pytest.mark.parametrize(("client", "end", "expected"), READERS)
+def test_a_reader_stores_commits_and_leaves(
+    cluster: sl.Cluster, ten: sl.Topic, client: str, end: str, expected: int
+) -> None:
+    ended = run(cluster, client, end, ten)
+    assert committed(cluster, ten) == expected, ended.stderr
+    assert set(range(expected)) <= set(map(int, ended.stdout.split())), "on_revoke has stored what is committed"
+    assert members(cluster, ten) == 0
+
+
+def test_a_killed_reader_commits_nothing(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    assert run(cluster, "consumer", "SIGTERM", ten).returncode == -signal.SIGTERM
+    assert committed(cluster, ten) == 0
+
+
+@pytest.mark.parametrize(("client", "end"), PRODUCERS)
+def test_a_producer_sends_all_records(cluster: sl.Cluster, topic: sl.Topic, client: str, end: str) -> None:
+    ended = run(cluster, client, end, topic)
+    assert topic.record_count == 10, ended.stderr
+
+
+@pytest.mark.parametrize("rest", ["", "del producer, sent"])
+def test_records_that_cannot_be_sent_at_the_exit_are_reported(rest: str) -> None:
+    program = f"""
+import strandline as sl
+cluster = sl.Cluster()
+producer = cluster.producer()
+producer.send("orders", "first").result()
+cluster.brokers[0].kill()
+sent = producer.send("orders", "second")
+{rest}
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
+    assert "not written" in ended.stderr
+
+
+def test_a_dropped_consumer_leaves_its_last_message(
+    cluster: sl.Cluster, ten: sl.Topic, caplog: pytest.LogCaptureFixture
+) -> None:
+    consumer = cluster.consumer(ten.name, group_id=ten.name, **EARLY)
+    assert [next(consumer).offset for _ in range(4)] == [0, 1, 2, 3]
+    del consumer
+    until("it has left", lambda: members(cluster, ten) == 0 and "dropped without close()" in caplog.text)
+    assert committed(cluster, ten) == 3
+
+
+@pytest.mark.parametrize(
+    ("step", "expected"),
+    [
+        (lambda consumer, _: consumer.commit(), 4),
+        (lambda consumer, messages: consumer.commit(messages[1]), 2),
+        (lambda consumer, _: consumer.pause(consumer.assignment()), 0),
+        (lambda consumer, _: consumer.seek(consumer.assignment()[0], 7), 7),
+    ],
+    ids=["commit", "commit one", "pause", "seek"],
+)
+def test_an_error_keeps_what_the_program_has_said(
+    cluster: sl.Cluster, ten: sl.Topic, step: Callable[[sl.Consumer, list[sl.Message]], object], expected: int
+) -> None:
+    def work() -> None:
+        with cluster.consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
+            step(consumer, consumer.poll(4, timeout=None))
+            raise ConnectionError
+
+    with pytest.raises(ConnectionError):
+        work()
+    assert committed(cluster, ten) == expected
+
+
+def test_a_commit_in_on_revoke_leaves_out_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    def work() -> None:
+        with cluster.consumer(group_id=ten.name, enable_auto_commit=False, **EARLY) as consumer:
+            consumer.subscribe([ten.name], on_revoke=lambda _: consumer.commit())
+            assert [next(consumer).offset for _ in range(4)] == [0, 1, 2, 3]
+            raise ConnectionError
+
+    with pytest.raises(ConnectionError):
+        work()
+    assert committed(cluster, ten) == 3
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_nothing_is_committed_if_on_revoke_fails(cluster: sl.Cluster, ten: sl.Topic, is_async: bool) -> None:
+    def fail(_partitions: object) -> None:
+        raise ConnectionError
+
+    async def fail_later(partitions: object) -> None:
+        fail(partitions)
+
+    async def work() -> None:
+        async with cluster.async_consumer(group_id=ten.name, stop_at_end=True, **EARLY) as consumer:
+            consumer.subscribe([ten.name], on_revoke=fail_later if is_async else fail)
+            assert len([message async for message in consumer]) == 10
+
+    with pytest.raises(ConnectionError):
+        asyncio.run(work())
+    until("it has left", lambda: members(cluster, ten) == 0)
+    assert committed(cluster, ten) == 0
+
+
+def test_a_signal_handler_may_commit_while_the_consumer_waits(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    program = """
+import signal, sys, strandline as sl
+consumer = sl.Consumer(*sys.argv[1:], group_id=sys.argv[2], auto_offset_reset="earliest", enable_auto_commit=False)
+signal.signal(signal.SIGALRM, lambda *_: (consumer.commit(), print("committed", flush=True)))
+for message in consumer:
+    if message.offset == 9:
+        signal.setitimer(signal.ITIMER_REAL, 0.3)
+    if message.offset == 10:
+        break
+"""
+    command = [sys.executable, "-c", program, cluster.bootstrap_servers, ten.name]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process, cluster.producer() as producer:
+        assert process.stdout is not None
+        assert process.stdout.readline() == "committed\n"
+        producer.send(ten.name, "the wait goes on").result()
+    assert (process.returncode, committed(cluster, ten)) == (0, 10)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_the_commands_end_in_order_at_a_signal(cluster: sl.Cluster, topic: sl.Topic, number: int) -> None:
+    server = ["-b", cluster.bootstrap_servers]
+    produce = [*COMMAND, "produce", "-P", "-t", topic.name, *server]
+    consume = [*COMMAND, "consume", "-C", "-t", topic.name, "-G", topic.name, "-o", "beginning", "-u", *server]
+    with (
+        subprocess.Popen(produce, stdin=subprocess.PIPE) as producer,
+        subprocess.Popen(consume, stdout=subprocess.PIPE) as consumer,
+    ):
+        assert producer.stdin is not None
+        assert consumer.stdout is not None
+        os.write(producer.stdin.fileno(), b"one\ntwo\n")
+        assert [consumer.stdout.readline() for _ in range(2)] == [b"one\n", b"two\n"]
+        for process in (producer, consumer):
+            process.send_signal(number)
+            assert process.wait(120) == 0
+    assert (committed(cluster, topic), members(cluster, topic)) == (2, 0)
+
+
+def test_consume_commits_only_what_it_has_written(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    command = [*COMMAND, "consume", ten.name, "-G", ten.name, "-o", "beginning", "-e", "-b", cluster.bootstrap_servers]
+    reader, writer = os.pipe()
+    os.close(reader)
+    subprocess.run(command, stdout=writer, timeout=120, check=True)
+    os.close(writer)
+    assert committed(cluster, ten) == 0
+    assert subprocess.run(command, capture_output=True, timeout=120, check=True).stdout.count(b"\n") == 10
+    again = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
+    assert (again.stdout, "groups reset" in again.stderr) == ("", True)
+    assert subprocess.run([*command, "-q"], capture_output=True, timeout=120, check=True).stderr == b""
+
+
+@pytest.mark.parametrize(
+    ("seek", "first"),
+    [
+        (lambda consumer, _: consumer.seek_to_beginning(), 0),
+        (lambda consumer, _: consumer.seek_to_timestamp("2020-01-01"), 0),
+        (lambda consumer, name: consumer.seek(name, 7), 7),
+        (lambda consumer, name: consumer.seek_to_beginning([name]), 0),
+    ],
+    ids=["beginning", "timestamp", "offset", "named"],
+)
+@pytest.mark.parametrize("kind", ["classic", "consumer", "asyncio without a group"])
+def test_a_seek_before_the_first_assignment_applies_to_it(
+    cluster: sl.Cluster, ten: sl.Topic, seek: Callable[..., object], first: int, kind: str
+) -> None:
+    async def read_later() -> list[int]:
+        consumer = cluster.async_consumer(ten.name, stop_at_end=True)
+        seek(consumer, (ten.name, 0))
+        async with consumer:
+            return [message.offset async for message in consumer]
+
+    def read() -> list[int]:
+        with cluster.consumer(ten.name, group_id=ten.name, group_protocol=kind, stop_at_end=True) as consumer:
+            seek(consumer, (ten.name, 0))
+            return [message.offset for message in consumer]
+
+    assert (asyncio.run(read_later()) if kind.startswith("asyncio") else read()) == list(range(first, 10))
