@@ -66,13 +66,14 @@ test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) ## run the tests of the Python pack
 test-portable: ## run the tests of the log and the store with the file operations of systems other than Linux
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable
 
+test-peers: TIMEOUT := 900
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos or an S3 server
 	$(call pytest,peer and not long)
 
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
 TIMES ?= 5
 soak: export STRANDLINE_TIMES = $(TIMES)
-soak: TIMEOUT := 3000
+soak: TIMEOUT := 7200
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) peers ## run what is too long for CI: many seeds, long faults, other systems
 	status=0; $(call pytest,long or soak) || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \

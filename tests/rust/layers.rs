@@ -110,12 +110,18 @@ fn layers(lib: &str) -> BTreeMap<String, u32> {
     modules
 }
 
-/// Returns the crates of this workspace that a crate needs, apart from its tests.
-fn dependencies(name: &str) -> Vec<String> {
+/// Returns the lines of a crate's manifest that name its dependencies, apart from those of its tests.
+fn manifest_lines(name: &str) -> Vec<String> {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{name}/Cargo.toml"));
     let manifest = fs::read_to_string(manifest).unwrap();
     let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").take_while(|line| !line.is_empty());
-    lines.filter_map(|line| Some(line.strip_prefix("strandline-")?.split(['.', ' ']).next()?.to_owned())).collect()
+    lines.skip(1).map(str::to_owned).collect()
+}
+
+/// Returns the crates of this workspace that a crate needs, apart from its tests.
+fn dependencies(name: &str) -> Vec<String> {
+    let own = |line: &String| Some(line.strip_prefix("strandline-")?.split(['.', ' ']).next()?.to_owned());
+    manifest_lines(name).iter().filter_map(own).collect()
 }
 
 /// Returns a crate and all that it needs, also through others.
@@ -201,6 +207,26 @@ fn the_broker_and_the_client_build_without_each_other() {
         let needed = needs(name);
         assert!(needed.contains("protocol"), "{name}: {needed:?}");
         assert!(!others.iter().any(|other| needed.contains(*other)), "{name}: {needed:?}");
+    }
+}
+
+#[test]
+fn test_features_lists_the_dependencies_of_the_other_crates() {
+    // The bindings have no tests of their own.
+    let crates = layers(&lib()).into_keys().filter(|name| name != "test-features" && !name.starts_with("python"));
+    let external = crates.flat_map(|name| manifest_lines(&name)).filter(|line| !line.starts_with("strandline-"));
+    let names: BTreeSet<String> = external.filter_map(|line| Some(line.split(['.', ' ']).next()?.to_owned())).collect();
+    // `half` and `proptest` are optional, and `tokio` has a line with a feature.
+    let names = names.iter().filter(|name| !["#", "half", "proptest", "tokio"].contains(&name.as_str()));
+    let expected: String = names.map(|name| format!("{name}.workspace = true\n")).collect();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/test-features/Cargo.toml");
+    let (text, mark) = (fs::read_to_string(&path).unwrap(), "# Generated from the other manifests.\n");
+    let (before, rest) = text.split_once(mark).unwrap();
+    let (found, after) = rest.split_once("\n[").unwrap();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, format!("{before}{mark}{expected}\n[{after}")).unwrap();
+    } else {
+        assert_eq!(found, expected, "write the list again: UPDATE_DOCS=1 cargo test --test it test_features");
     }
 }
 
