@@ -380,7 +380,7 @@ impl Opening {
             let sentence = format!("log.dirs has {} folders: it must have exactly one", dirs.len());
             return Err(OpenError::Unsupported(sentence));
         };
-        let handles = Handles::new(file_system, MAX_OPEN_FILES);
+        let handles = Handles::of_process(file_system, MAX_OPEN_FILES);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {

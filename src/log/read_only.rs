@@ -58,7 +58,7 @@ impl ReadOnlyDir {
     /// [`StorageError::InUse`] if a broker has locked it, [`StorageError::NoDataDir`] if it contains no broker's files,
     /// and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDir, StorageError> {
-        let handles = Handles::new(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
+        let handles = Handles::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
         let mut dir = ReadOnlyDir { root: root.to_owned(), handles, meta: None };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;

@@ -9,13 +9,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::real::open_files_limit;
 use super::{File, Kept, Map, OpenMode, SharedFs};
 
 /// The default limit of open files. It is low because a notebook's process may only be allowed 1,024 in total.
 pub const DEFAULT_LIMIT: usize = 512;
+/// How long a pool waits for the lock of [`OF_PROCESS`]. In a forked child, a thread that no longer exists may hold it.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The pools that share the process's limit of open files.
+static OF_PROCESS: Mutex<Vec<Weak<Pool>>> = Mutex::new(Vec::new());
 
 /// The pool of open files. It closes the least recently used files first. Clones share the limit.
 #[derive(Debug, Clone)]
@@ -27,6 +34,8 @@ pub struct Handles {
 struct Pool {
     fs: SharedFs,
     limit: usize,
+    /// Whether it is one of [`OF_PROCESS`].
+    is_of_process: bool,
     open: AtomicUsize,
     tick: AtomicU64,
     known: Mutex<Vec<Weak<Handle>>>,
@@ -49,10 +58,25 @@ impl Removed {
 impl Handles {
     /// Creates a pool over `fs` that keeps about `limit` files open.
     pub fn new(fs: SharedFs, limit: usize) -> Handles {
+        Handles::create(fs, limit, false)
+    }
+
+    /// Like [`Handles::new`]. Together, all pools of this kind keep at most half of the files open that the process may
+    /// have. The other half is left for sockets and for the program.
+    pub fn of_process(fs: SharedFs, limit: usize) -> Handles {
+        let handles = Handles::create(fs, limit, true);
+        if let Some(mut pools) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) {
+            pools.retain(|pool| pool.strong_count() > 0);
+            pools.push(Arc::downgrade(&handles.pool));
+        }
+        handles
+    }
+
+    fn create(fs: SharedFs, limit: usize, is_of_process: bool) -> Handles {
         let known = Mutex::new(Vec::new());
         let removed = Mutex::new(Vec::new());
         let (open, tick) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Handles { pool: Arc::new(Pool { fs, limit, open, tick, known, removed }) }
+        Handles { pool: Arc::new(Pool { fs, limit, is_of_process, open, tick, known, removed }) }
     }
 
     /// The file system of the files.
@@ -85,16 +109,38 @@ impl Pool {
     fn opened(&self, handle: &Arc<Handle>) {
         let mut known = self.known.lock();
         known.push(Arc::downgrade(handle));
-        if self.open.fetch_add(1, Ordering::Relaxed) < self.limit {
+        if self.open.fetch_add(1, Ordering::Relaxed) >= self.limit {
+            Pool::close_oldest(&mut known, self.limit);
+        } else if known.len() > 2 * self.limit {
             // The list of dropped handles grows only as fast as files are opened.
-            if known.len() > 2 * self.limit {
-                known.retain(|handle| handle.strong_count() > 0);
-            }
-            return;
+            known.retain(|handle| handle.strong_count() > 0);
         }
+        drop(known);
+        if self.is_of_process {
+            Pool::keep_within_process();
+        }
+    }
+
+    /// Closes files of the fullest pool if the pools of the process have more than their half of its limit open.
+    fn keep_within_process() {
+        let (Some(limit), Some(all)) = (open_files_limit(), OF_PROCESS.try_lock_for(LOCK_TIMEOUT)) else { return };
+        let pools: Vec<Arc<Pool>> = all.iter().filter_map(Weak::upgrade).collect();
+        drop(all);
+        let open = |pool: &Arc<Pool>| pool.open.load(Ordering::Relaxed);
+        if pools.iter().map(open).sum::<usize>() > limit / 2
+            && let Some(fullest) = pools.iter().max_by_key(|pool| open(pool))
+            // A thread that holds this lock makes the same check afterwards.
+            && let Some(mut known) = fullest.known.try_lock()
+        {
+            Pool::close_oldest(&mut known, open(fullest));
+        }
+    }
+
+    /// Closes the least recently used files, until three quarters of `limit` are open.
+    fn close_oldest(known: &mut Vec<Weak<Handle>>, limit: usize) {
         let mut alive: Vec<Arc<Handle>> = known.drain(..).filter_map(|handle| handle.upgrade()).collect();
         alive.sort_unstable_by_key(|handle| handle.used.load(Ordering::Relaxed));
-        let mut excess = (alive.len() + self.limit / 4).saturating_sub(self.limit).max(1);
+        let mut excess = (alive.len() + limit / 4).saturating_sub(limit).max(1);
         for other in alive {
             // Files that are in use right now stay open, including the new one.
             let closed = excess > 0 && other.state.try_lock().is_some_and(|mut state| other.close_locked(&mut state));

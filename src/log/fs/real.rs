@@ -20,6 +20,11 @@ use windows as system;
 use super::writeback::Writeback;
 use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text};
 
+/// Returns how many files and sockets this process may have open now; `None` without a limit.
+pub(super) fn open_files_limit() -> Option<usize> {
+    system::open_files_limit().and_then(|limit| usize::try_from(limit).ok())
+}
+
 /// The machine's file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;

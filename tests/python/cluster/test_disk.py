@@ -162,3 +162,23 @@ def test_invalid_arguments_are_refused() -> None:
         alone.start()
         with pytest.raises(TimeoutError, match=f"broker {alone.id} still runs"):
             alone.wait_down(timeout=0.01)
+
+
+FEW_FILES = """
+import resource, strandline as sl
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+with sl.Cluster() as first, sl.Cluster(brokers=3) as second:
+    for cluster in (first, second):
+        cluster.create_topic("t", partitions=300, replication_factor=1)
+        with cluster.producer(retries=0, enable_idempotence=False) as producer:
+            for delivery in [producer.send("t", "x", partition=index) for index in range(300)]:
+                delivery.result()
+        assert cluster.topic("t").scan().count() == 300
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no limit of open files")
+def test_the_brokers_of_a_process_share_its_limit_of_open_files() -> None:
+    done = subprocess.run([sys.executable, "-c", FEW_FILES], capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "Too many open files" not in done.stderr

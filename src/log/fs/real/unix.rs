@@ -79,6 +79,10 @@ pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
     Ok(Volume { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
 }
 
+pub(super) fn open_files_limit() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+}
+
 pub(super) fn lock(file: &fs::File) -> io::Result<()> {
     Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }

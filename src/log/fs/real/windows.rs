@@ -86,6 +86,11 @@ pub(super) fn volume(dir: &Path) -> io::Result<Volume> {
     Ok(volume)
 }
 
+/// Returns `None`: Windows does not limit the open files of a process.
+pub(super) fn open_files_limit() -> Option<u64> {
+    None
+}
+
 pub(super) fn lock(file: &fs::File) -> io::Result<()> {
     try_lock(file, LOCKFILE_EXCLUSIVE_LOCK)
 }
