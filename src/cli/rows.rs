@@ -24,6 +24,8 @@ use strandline_common::datetime;
 
 /// The largest number of characters in a table's cell.
 const CELL: usize = 60;
+/// The columns of a record. A table with only these shows their names in capitals, as the tables of other commands do.
+const RECORD: [&str; 6] = ["partition", "offset", "timestamp", "key", "value", "headers"];
 
 /// Writes rows; see the module.
 pub(super) struct RowWriter {
@@ -41,7 +43,8 @@ impl RowWriter {
     /// Creates a writer for rows of this schema.
     pub(super) fn new(format: Format, schema: &SchemaRef, most: Option<u64>) -> RowWriter {
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-        let table = Table::new(&names);
+        let is_record = names.iter().all(|name| RECORD.contains(name));
+        let table = if is_record { Table::new(&names) } else { Table::verbatim(&names) };
         RowWriter { format, schema: schema.clone(), table, most, rows: 0, stream: None }
     }
 
@@ -254,7 +257,7 @@ mod tests {
     fn a_table_has_one_line_per_row_and_reports_its_limit() {
         assert!(written(Format::Table).1);
         insta::assert_snapshot!(text(Format::Table), @r#"
-        PARTITION  AT                        VALUE               MEAN  HEADERS
+        partition  at                        value               mean  headers
                 0  2013-01-01T05:15:00.250Z  a "long",\nvalue �   2.5  [{"key":"a","value":"é"}]
         "#);
         let Value::String(shown) = clipped(Value::String("x".repeat(200))) else { panic!("a text stays one") };

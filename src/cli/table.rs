@@ -9,13 +9,22 @@ use super::output::Output;
 #[derive(Debug)]
 pub(super) struct Table {
     columns: Vec<String>,
+    /// The names of the columns in the table for people.
+    heads: Vec<String>,
     rows: Vec<Vec<Value>>,
 }
 
 impl Table {
     /// Creates a table without rows.
     pub(super) fn new(columns: &[&str]) -> Table {
-        Table { columns: columns.iter().map(|column| (*column).to_owned()).collect(), rows: Vec::new() }
+        let heads = columns.iter().map(|column| column.to_uppercase().replace('_', "-")).collect();
+        Table { heads, ..Table::verbatim(columns) }
+    }
+
+    /// Creates a table that shows the names of its columns as they are, because a user has chosen them.
+    pub(super) fn verbatim(columns: &[&str]) -> Table {
+        let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
+        Table { heads: columns.clone(), columns, rows: Vec::new() }
     }
 
     /// Adds a row: a value for each column, which may be null.
@@ -47,7 +56,7 @@ impl Table {
     }
 
     fn write_text(&self, output: &mut Output) -> Result<(), Failure> {
-        let heads: Vec<String> = self.columns.iter().map(|column| column.to_uppercase().replace('_', "-")).collect();
+        let heads = &self.heads;
         let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(shown).collect()).collect();
         let width = |at: usize| {
             let cells = rows.iter().map(|row| row[at].chars().count());
@@ -61,7 +70,7 @@ impl Table {
                 cells.peek().is_some() && cells.all(Value::is_number)
             })
             .collect();
-        for row in std::iter::once(&heads).chain(&rows) {
+        for row in std::iter::once(heads).chain(&rows) {
             let mut line = String::new();
             for (at, cell) in row.iter().enumerate() {
                 let gap = if at == 0 { "" } else { "  " };

@@ -264,7 +264,9 @@ def test_a_topic_is_scanned_in_each_format(run: Run, table: str, bootstrap: str)
     ]
     typed = ("--value", "json", "--columns", "carrier=key,n,s")
     assert run("scan", table, "--format", "csv", *typed) == 'carrier,n,s\nUA,1,"a,b"\nAA,2,\nDL,3,\n'
-    assert run("scan", table, *typed, "--limit", "2") == "CARRIER  N  S\nUA       1  a,b\nAA       2  -\n"
+    assert run("scan", table, *typed, "--limit", "2") == "carrier  n  s\nUA       1  a,b\nAA       2  -\n"
+    renamed = run("scan", table, "--value", "json", "--columns", "offset,order_id=n,unitPrice=s")
+    assert renamed.split()[:3] == ["offset", "order_id", "unitPrice"]
     command = [BINARY, "scan", table, "-b", bootstrap, "--format", "arrow", "--key", "utf8", *typed]
     with pa.ipc.open_stream(subprocess.run(command, capture_output=True, timeout=60, check=True).stdout) as reader:
         assert [str(field.type) for field in reader.schema] == ["large_string", "int64", "string"]
