@@ -15,6 +15,9 @@ use strandline_security::Security;
 
 use strandline_connection::Connector;
 
+/// The name of a client whose `client.id` is empty, so that descriptions of groups and logs can name it.
+const CLIENT_ID: &str = "strandline";
+
 fn ms(value: i64) -> Duration {
     Duration::from_millis(value.max(0) as u64)
 }
@@ -115,9 +118,10 @@ impl NetworkConfig {
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityKeys::of_client(values));
         let security = Security::of(protocol, &mechanism, &keys, connector.tokens.clone());
+        let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
             bootstrap,
-            client_id: values.get(client::CLIENT_ID),
+            client_id: if client_id.is_empty() { CLIENT_ID.to_owned() } else { client_id },
             request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
             retry: Backoff::of_retries(values),
             reconnect: Backoff {
