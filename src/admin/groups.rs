@@ -199,6 +199,11 @@ impl Admin {
         if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
             return self.alter_share_group_offsets(group, offsets).await;
         }
+        // The commit names no member, which only an empty group allows.
+        if let Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) = error.code() {
+            let cause = "it has members: stop them before moving the group";
+            return Err(ClientError::with_message(code, format!("set the offsets of group {group}"), Some(cause)));
+        }
         Err(error)
     }
 

@@ -9,9 +9,12 @@ use strandline_config::ConfigError;
 use strandline_protocol::{ApiKey, DecodeError, EncodeError, ErrorCode};
 use strandline_record::BatchError;
 
-/// Returns the broker's message, unless it only repeats the error's own text.
-fn besides(code: ErrorCode, message: Option<&str>) -> String {
-    message.filter(|text| *text != code.message()).map(|text| format!(" ({text})")).unwrap_or_default()
+/// Returns the message about this error, followed by the general text of its code unless the message repeats that.
+fn explanation(code: ErrorCode, message: Option<&str>) -> String {
+    match message.filter(|text| !text.is_empty() && *text != code.message()) {
+        Some(text) => format!("{text} ({code})"),
+        None => code.to_string(),
+    }
 }
 
 /// Returns the offsets of lost records as text.
@@ -33,13 +36,13 @@ fn reason(cause: Option<&str>) -> String {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// A broker answered with an error.
-    #[error("{context}: {code}{}", besides(*code, message.as_deref()))]
+    #[error("{context}: {}", explanation(*code, message.as_deref()))]
     Kafka {
         /// Kafka's error.
         code: ErrorCode,
         /// The request and its subject.
         context: Arc<str>,
-        /// The broker's message.
+        /// The broker's message, or the cause that the client knows.
         message: Option<Arc<str>>,
     },
     /// A timeout.
@@ -288,6 +291,6 @@ mod tests {
         let shown =
             |message: &str| ClientError::Kafka { code, context: "t".into(), message: Some(message.into()) }.to_string();
         assert_eq!(shown(code.message()), format!("t: {code}"));
-        assert_eq!(shown("it is gone"), format!("t: {code} (it is gone)"));
+        assert_eq!(shown("it is gone"), format!("t: it is gone ({code})"));
     }
 }

@@ -52,3 +52,20 @@ def test_a_consumer_that_is_closed_during_a_rebalance_leaves(
             goes.poll(timeout=0.1)
         assert len(cluster.group(topic.name).describe().members) == 1
         until("it has both partitions again", lambda: stays.poll(timeout=0.01) or len(stays.assignment()) == 2)
+
+
+@pytest.mark.parametrize("kind", KINDS[1:], ids=lambda kind: next(iter(kind.values())))
+def test_moving_a_group_with_members_names_them_as_the_cause(
+    cluster: sl.Cluster, topic: sl.Topic, kind: dict[str, Any]
+) -> None:
+    with cluster.consumer(topic.name, group_id=topic.name, **kind) as consumer:
+        until("it has joined", lambda: consumer.poll(timeout=0.1) == [] and consumer.assignment())
+        with pytest.raises(errors.UnknownMemberIdError, match=r"^set the offsets of group \S+: it has members: stop"):
+            cluster.admin().alter_offsets(topic.name, {(topic.name, 0): 0})
+
+
+@pytest.mark.parametrize(("configs", "name"), [({}, "strandline"), ({"client_id": "billing"}, "billing")])
+def test_a_member_has_a_name(cluster: sl.Cluster, topic: sl.Topic, configs: dict[str, Any], name: str) -> None:
+    with cluster.consumer(topic.name, group_id=topic.name, **configs) as consumer:
+        until("it has joined", lambda: consumer.poll(timeout=0.1) == [] and consumer.assignment())
+        assert [member.client_id for member in cluster.group(topic.name).describe().members] == [name]
