@@ -20,6 +20,7 @@ pub(super) struct Summary {
     controller: Option<NodeId>,
     /// The ids of the brokers that serve clients.
     brokers: Vec<NodeId>,
+    /// The numbers of the users' topics and of their partitions. The problems below include those of internal topics.
     topics: usize,
     partitions: usize,
     /// The number of partitions without a leader.
@@ -42,7 +43,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
         id: view.cluster_id.clone(),
         controller: view.controller,
         brokers,
-        topics: topics.iter().filter(|topic| !topic.internal).count(),
+        topics: 0,
         partitions: 0,
         leaderless: 0,
         out_of_sync: 0,
@@ -55,7 +56,10 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
 
 impl Summary {
     fn count(&mut self, topic: &TopicView) {
-        self.partitions += topic.partitions.len();
+        if !topic.internal {
+            self.topics += 1;
+            self.partitions += topic.partitions.len();
+        }
         for (index, partition) in topic.partitions.iter().enumerate() {
             match partition.leader {
                 None => self.leaderless += 1,
