@@ -108,7 +108,7 @@ impl Serve {
                 Err(StartError::Stopped) => return Ok(()),
                 started => started?,
             };
-            println!("strandline is ready at {}", broker.bootstrap_servers());
+            println!("strandline is ready at {}", broker.advertised().join(","));
             std::io::stdout().flush()?;
             let died = broker.died();
             tokio::pin!(died);

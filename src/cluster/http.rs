@@ -24,13 +24,14 @@ use strandline_admin::Admin;
 use strandline_broker::Broker;
 use strandline_client::Connector;
 use strandline_common::ids::NodeId;
-use strandline_common::transport::Listener;
+use strandline_common::transport::{self, BoxStream, Listener, SharedTransport, Transport};
 use strandline_config::listener::{self, Endpoint, SecurityProtocol};
 use strandline_config::{Scope, Values, broker as key};
 use strandline_console as console;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Pending;
 use strandline_console::http;
+use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::samples::Sample;
 use strandline_metrics::text::{Format, encode};
 use strandline_registry::client::RegistryClient;
@@ -84,10 +85,17 @@ impl HttpServer {
         advertised.trim_start_matches("HTTP://").to_owned()
     }
 
-    /// Answers requests until the node's shutdown begins. `clients` are the node's listeners for clients.
-    pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings, clients: &[Server]) {
+    /// Answers requests until the node's shutdown begins. `clients` are the node's listeners for clients, and
+    /// `advertised` are their advertised addresses.
+    pub(super) fn start(
+        self,
+        broker: &Arc<Broker>,
+        settings: &BrokerSettings,
+        clients: &[Server],
+        advertised: &[BrokerEndpoint],
+    ) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
-        let pages = match open_listener(broker, clients).and_then(|address| admin(settings, address)) {
+        let pages = match open_listener(broker, clients).and_then(|open| admin(settings, open, advertised)) {
             Some(admin) => {
                 let pushed = Arc::new(Pushed(broker.node().id, Arc::downgrade(broker)));
                 let registry = registry(broker, settings);
@@ -120,19 +128,45 @@ impl HttpServer {
 const NEEDS_LOGIN: &str = "there is no console here, because clients of this node need a login: run `strandline console \
                            HOST:PORT --command-config FILE`\n";
 
-/// Returns the address of a listener whose clients need no authentication and may do everything. Without one, the console would
+/// Returns a listener whose clients need no authentication and may do everything. Without one, the console would
 /// show records to people who may not read them.
-fn open_listener(broker: &Broker, clients: &[Server]) -> Option<SocketAddr> {
+fn open_listener<'a>(broker: &Broker, clients: &'a [Server]) -> Option<&'a Server> {
     if !broker.node().values().get(key::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
     }
-    let open = clients.iter().find(|server| server.spec().protocol == SecurityProtocol::Plaintext)?;
-    let address = open.address();
-    Some(match address.ip() {
+    clients.iter().find(|server| server.spec().protocol == SecurityProtocol::Plaintext)
+}
+
+/// Returns the address at which this machine reaches a listener.
+fn local_address(listener: &Server) -> SocketAddr {
+    let address = listener.address();
+    match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
         IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, address.port()).into(),
         _ => address,
-    })
+    }
+}
+
+/// A transport that reaches a listener of this node at its local address. The advertised one may work only elsewhere,
+/// such as in a network of containers.
+#[derive(Debug)]
+struct Direct {
+    inner: SharedTransport,
+    advertised: Option<BrokerEndpoint>,
+    local: (String, u16),
+}
+
+impl Transport for Direct {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> transport::Pending<'a, Box<dyn Listener>> {
+        self.inner.bind(host, port)
+    }
+
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::Pending<'a, BoxStream> {
+        match self.advertised.as_ref().is_some_and(|own| *own.host == *host && own.port == port) {
+            true => self.inner.connect(&self.local.0, self.local.1),
+            false => self.inner.connect(host, port),
+        }
+    }
 }
 
 /// Returns a client of the node's own schema registry, if it has one without authentication at a fixed port.
@@ -144,9 +178,15 @@ fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryCl
 }
 
 /// Returns an admin client for the console. It connects when somebody opens the page.
-fn admin(settings: &BrokerSettings, address: SocketAddr) -> Option<Admin> {
+fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
+    let address = local_address(open);
+    let direct = Direct {
+        inner: settings.transport.clone(),
+        advertised: advertised.iter().find(|endpoint| *endpoint.name == *open.spec().endpoint.name).cloned(),
+        local: (address.ip().to_string(), address.port()),
+    };
     let connector = Connector {
-        transport: settings.transport.clone(),
+        transport: Arc::new(direct),
         clock: settings.socket_clock.clone(),
         runtime: Handle::current(),
         tokens: None,

@@ -261,17 +261,19 @@ impl BoundBroker {
         let address = address(&clients, &controllers);
         let http_address = http.as_ref().map(HttpServer::address);
         if let Some(http) = http {
-            http.start(&broker, &settings, &clients);
+            // An invalid `advertised.listeners` ends the start below.
+            let endpoints = advertised_endpoints(&properties, &clients).unwrap_or_default();
+            http.start(&broker, &settings, &clients, &endpoints);
         }
         if let Some(controllers) = controllers {
             controllers.start(broker.clone(), settings.socket_clock.clone());
         }
         if clients.is_empty() {
-            let advertised = here.unwrap_or_default();
+            let advertised = vec![here.unwrap_or_default()];
             return Ok(RunningBroker::of(broker, (address, http_address), advertised));
         }
         let endpoints = advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?;
-        let advertised = endpoints.first().map(|first| (first.host.to_string(), first.port)).unwrap_or_default();
+        let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let joined = tokio::select! {
             joined = broker.join(endpoints) => joined.map_err(StartError::Join),
             () = stopped => Err(StartError::Stopped),
@@ -337,7 +339,7 @@ pub struct RunningBroker {
     broker: Arc<Broker>,
     address: SocketAddr,
     http_address: Option<SocketAddr>,
-    advertised: (String, u16),
+    advertised: Vec<String>,
     died: watch::Receiver<Option<String>>,
 }
 
@@ -346,8 +348,12 @@ impl RunningBroker {
     fn of(
         broker: Arc<Broker>,
         (address, http_address): (SocketAddr, Option<SocketAddr>),
-        advertised: (String, u16),
+        advertised: Vec<(String, u16)>,
     ) -> RunningBroker {
+        let joined = |(host, port): (String, u16)| {
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        };
+        let advertised = advertised.into_iter().map(joined).collect();
         let died = end_with_disk(&broker);
         let running = RunningBroker { broker, address, http_address, advertised, died };
         let (node, at) = (running.broker.node(), running.bootstrap_servers());
@@ -393,8 +399,13 @@ impl RunningBroker {
     /// Returns `host:port`, for a client's `bootstrap.servers`; for a node that is only a controller, for
     /// `bootstrap.controllers`.
     pub fn bootstrap_servers(&self) -> String {
-        let (host, port) = &self.advertised;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        self.advertised.first().cloned().unwrap_or_default()
+    }
+
+    /// Returns the advertised `host:port` of each listener for clients; for a node that is only a controller, its address
+    /// for other nodes.
+    pub fn advertised(&self) -> &[String] {
+        &self.advertised
     }
 
     /// Returns the broker itself.

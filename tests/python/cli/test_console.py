@@ -10,6 +10,7 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -32,6 +33,7 @@ from support.backups import TIERED, settings, tier
 from support.brokers import Missing
 from support.browser import Page, start_browser
 from support.compare import absent
+from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 MILLION = 1_000_000
@@ -281,6 +283,42 @@ def test_keys_and_values_with_schemas_are_json(browser: webdriver.Chrome) -> Non
         page.see("Shown without its schema. schema 1999: ")
         exported = urllib.request.urlopen(page.find("JSON lines").get_attribute("href")).read().splitlines()
         assert [json.loads(line)["value"] for line in exported][1] == '{"id":1}'
+
+
+def test_the_summary_counts_the_partitions_of_the_topics_that_it_counts() -> None:
+    with sl.Cluster() as cluster, cluster.console() as console:
+        cluster.create_topic("orders", partitions=4)
+        cluster.admin().alter_offsets("billing", {("orders", 0): 0})
+        summary = json.loads(fetch(f"{console.url}api/cluster")[1])
+    assert (summary["topics"], summary["partitions"]) == (1, 4)
+
+
+def test_the_console_of_a_broker_does_not_need_its_advertised_address(tmp_path: Path) -> None:
+    # Neither socket listens: the advertised port refuses connections, and the broker can bind the reserved one.
+    with socket.socket() as closed, socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        closed.bind(("127.0.0.1", 0))
+        reserved.bind(("127.0.0.1", 0))
+        inner, http = (f"127.0.0.1:{it.getsockname()[1]}" for it in (closed, reserved))
+        if sys.platform != "linux":
+            reserved.close()
+        configs = [
+            "listeners=PLAINTEXT://127.0.0.1:0,HOST://127.0.0.1:0",
+            f"advertised.listeners=PLAINTEXT://{inner},HOST://127.0.0.1:0",
+            "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,HOST:PLAINTEXT",
+        ]
+        command = [BINARY, "serve", "--http", http, *(f"--override={config}" for config in configs)]
+        with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as broker:
+            try:
+                assert broker.stdout
+                first, second = broker.stdout.readline().split()[-1].split(",")
+                assert first == inner
+                with sl.connect(second) as client, client.producer() as producer:
+                    producer.send("orders", "1").result()
+                url = f"http://{http}/api/topics"
+                until("the record is counted", lambda: any(row["records"] for row in json.loads(fetch(url)[1])["rows"]))
+            finally:
+                broker.terminate()
 
 
 def test_other_websites_are_refused(cluster: sl.Cluster) -> None:
