@@ -432,6 +432,7 @@ class _Connected:
         self,
         *topics: str,
         group_id: str,
+        acknowledgement: Literal["explicit", "implicit"] = "implicit",
         auto_offset_reset: str | None = None,
         idle_timeout: float | None = None,
         config: _Configs | None = None,
@@ -444,6 +445,10 @@ class _Connected:
         *topics : str
         group_id : str
             The group whose members share the messages. Each message is with one member at a time.
+        acknowledgement : {"explicit", "implicit"}, default "implicit"
+            What finishes a job of a loop. With `"explicit"`, only `job.accept()` or the end of `with job:` does, and
+            the loop raises `InvalidRequestError` if its last job is undecided. With `"implicit"`, the next turn,
+            `break` and `return` accept the job too, even if its work is not done. `run` is the same with both.
         auto_offset_reset : str, optional
             Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
             the last hour. It becomes a config of the group. By default the group keeps its own, and a group
@@ -462,6 +467,7 @@ class _Connected:
         self,
         *topics: str,
         group_id: str,
+        acknowledgement: Literal["explicit", "implicit"] = "implicit",
         auto_offset_reset: str | None = None,
         idle_timeout: float | None = None,
         config: _Configs | None = None,
@@ -471,7 +477,7 @@ class _Connected:
 
         Parameters
         ----------
-        *topics, group_id, auto_offset_reset, idle_timeout, config, **configs
+        *topics, group_id, acknowledgement, auto_offset_reset, idle_timeout, config, **configs
             As in `queue`.
         """
     def admin(self) -> Admin:
@@ -2597,8 +2603,8 @@ class Job(Message):
     """A message of a queue: no other member of the group gets it while its lock lasts. The lock is renewed until the job is
     accepted, released or rejected.
 
-    It has all that a `Message` has. A loop over a queue accepts each job at its next turn, and releases it if the body
-    raises.
+    It has all that a `Message` has. `with job:` accepts it at the end of the block, and releases it if the block raises,
+    unless the block has decided about it.
     """
     @property
     def deliveries(self) -> int:
@@ -2642,10 +2648,13 @@ class Job(Message):
     def _is_last(self) -> bool: ...
     @property
     def _awaits_letter(self) -> bool: ...
-    def _note_failure(self) -> None: ...
     def _dead_lettered(self) -> bool: ...
     def renew(self) -> None:
         """Renew the lock now. It is also renewed by itself, long before it ends."""
+    def __enter__(self) -> Self: ...
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
+    ) -> None: ...
 
 @final
 class Consumer(_Consumers):
@@ -4658,11 +4667,11 @@ class NativeQueue:
     def flush_later(self) -> _Later[None]:
         """Like `flush`, for asyncio."""
     def release_unfinished(self) -> None:
-        """Release the last jobs of loops that were left for an unknown reason."""
+        """Release the last jobs of loops that have ended without a decision."""
     def hand_back(self) -> None:
         """Hand all undecided jobs back, so that their deliveries do not count, and return no more."""
     def jobs(self) -> NativeJobs:
-        """Return an iterator that accepts each job at the next turn."""
+        """Return the iterator of a loop."""
     def jobs_later(self) -> NativeAsyncJobs:
         """Like `jobs`, for asyncio."""
     def producer(self) -> Producer:

@@ -5,8 +5,9 @@
 ...     with cluster.producer() as producer:
 ...         for name in ("ada", "grace", "edith"):
 ...             _ = producer.send("emails", name)
-...     for job in cluster.queue("emails", group_id="senders", idle_timeout=1):
-...         print("to", job.value.decode())
+...     for job in cluster.queue("emails", group_id="senders", acknowledgement="explicit", idle_timeout=1):
+...         with job:
+...             print("to", job.value.decode())
 to ada
 to grace
 to edith
@@ -105,10 +106,12 @@ class Queue(_Base):
     """A member of a share group, which gets messages one by one; created by `Cluster.queue` and `Client.queue`.
 
     The group's members share all partitions: each message is locked for one of them until it is accepted, released or
-    rejected, and a slow message holds up no other. A loop over the queue accepts each job at its next turn. If the body
-    raises, the job is released, and a member gets it again. Each thread may have its own loop. Ctrl-C ends the wait for
-    a job. A loop that passes its jobs to other workers, such as `pool.map(work, queue)`, raises a `TypeError`, because
-    it would accept them before they are done.
+    rejected, and a slow message holds up no other. Use `run`, or a loop with `acknowledgement="explicit"` whose body
+    is in `with job:`. If the body raises, the job is released, and a member gets it again. Each thread may have its own
+    loop. Ctrl-C ends the wait for a job.
+
+    Without that argument, a loop also accepts a job at its next turn and at `break` or `return`, even if the work on it
+    is not done. If such a loop ends for another or an unknown reason, its last job is released.
 
     The cluster must support share groups: this one does, and Apache Kafka from 4.2 on.
     """
@@ -116,7 +119,7 @@ class Queue(_Base):
     __slots__ = ()
 
     def __iter__(self) -> Iterator[Job]:
-        """Return an iterator that waits for jobs, and accepts each at its next turn."""
+        """Return an iterator that waits for jobs."""
         return self._native.jobs()
 
     def next(self, timeout: float | None = None) -> Job | None:
@@ -233,8 +236,9 @@ class AsyncQueue(_Base):
     >>> async def main():
     ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
     ...         await producer.send("emails", "ada")
-    ...         async for job in cluster.async_queue("emails", group_id="senders"):
-    ...             return job.value
+    ...         async for job in cluster.async_queue("emails", group_id="senders", acknowledgement="explicit"):
+    ...             with job:
+    ...                 return job.value
     >>> asyncio.run(main())
     b'ada'
     """
@@ -242,7 +246,7 @@ class AsyncQueue(_Base):
     __slots__ = ()
 
     def __aiter__(self) -> AsyncIterator[Job]:
-        """Return an iterator that waits for jobs, and accepts each at its next turn."""
+        """Return an iterator that waits for jobs."""
         return self._native.jobs_later()
 
     async def next(self, timeout: float | None = None) -> Job | None:

@@ -1,19 +1,31 @@
-//! Loops over a queue: a job is accepted when its loop asks for the next one, or is seen to end without an exception.
+//! Loops over a queue, and what becomes of a job that the body has not decided.
 //!
-//! `python/strandline/_loops.py` looks at the program's frames for that.
+//! | the loop | explicit | implicit |
+//! |---|---|---|
+//! | asks for the next job | an error | accepted |
+//! | ends with `break` or `return` | set aside | accepted |
+//! | ends with an exception | released | released |
+//! | ends for an unknown reason | set aside | set aside, with a warning |
+//!
+//! A job that is set aside is released, unless the program decides about it in time. Only the implicit loop needs to know
+//! why it has ended, which `python/strandline/_loops.py` finds out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use pyo3::exceptions::{PyException, PyGeneratorExit, PyKeyboardInterrupt, PySystemExit, PyTypeError};
+use pyo3::exceptions::{PyGeneratorExit, PyKeyboardInterrupt};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use strandline_client::queue::Decision;
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::errors;
 
-use super::{Job, NativeQueue};
+use super::NativeQueue;
+use super::job::{Job, after_error};
+
+const LOOPS: &str = "strandline._loops";
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
@@ -24,10 +36,8 @@ struct Turn {
     job: Option<Py<Job>>,
     /// The code and the instruction that have asked for the job.
     caller: Option<(usize, i64)>,
-    /// The `Loop` of `_loops.py` for that caller.
+    /// The `Loop` of `_loops.py` for that caller. An explicit loop has none.
     watcher: Option<Py<PyAny>>,
-    /// The most references to a job that a check has found harmless. A check takes long, so it is not repeated for as many.
-    harmless: isize,
     /// Whether a `for` over a kept iterator has ended without an exception while it had this job.
     has_left: bool,
 }
@@ -41,22 +51,26 @@ impl Current {
         drop(before);
     }
 
-    /// Begins a turn: accepts the last job, unless the body has decided about it.
+    /// Begins a turn. An implicit loop accepts the last job, unless the body has decided about it.
     ///
     /// # Errors
-    /// The loop passes its jobs to other workers, so they would be accepted before they are done.
-    pub(super) fn turn(&self, py: Python<'_>) -> PyResult<()> {
-        if let Some(job) = self.take_undecided() {
-            let checked = self.check(job.bind(py));
-            // In a forked child the queue does not exist.
-            let _ = job.get().0.decide(match &checked {
-                // The body has ended if an interrupt comes during the check.
-                Err(error) if error.is_instance_of::<PyException>(py) => Decision::HandBack,
-                _ => Decision::Accept,
-            });
-            checked?;
+    /// The loop is explicit, and its last job is undecided.
+    pub(super) fn turn(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
+        match (self.take_undecided(), queue.is_explicit) {
+            (None, true) => Ok(()),
+            (Some(job), true) => {
+                self.set(py, &job);
+                Err(errors::invalid(format!(
+                    "the loop asks for the next job, but {} is undecided: put the work into `with job:`, or call \
+                     job.accept(), job.release() or job.reject(). To hold several jobs, take them with queue.next()",
+                    job.bind(py).repr()?
+                )))
+            }
+            (job, false) => {
+                job.map_or(Ok(()), |job| accept(job.bind(py)))?;
+                self.watch(py)
+            }
         }
-        self.watch(py)
     }
 
     fn take_undecided(&self) -> Option<Py<Job>> {
@@ -76,32 +90,12 @@ impl Current {
             return Ok(());
         }
         drop(turn);
-        let watcher = py.import("strandline._loops")?.call_method0("Loop")?;
-        let harmless = watcher.getattr("harmless")?.extract()?;
+        let watcher = py.import(LOOPS)?.call_method0("Loop")?;
         let mut turn = self.0.lock();
-        (turn.caller, turn.harmless) = (caller, harmless);
+        turn.caller = caller;
         let before = turn.watcher.replace(watcher.unbind());
         drop(turn);
         drop(before);
-        Ok(())
-    }
-
-    /// Fails if another worker still has the job, or has failed with it.
-    fn check(&self, job: &Bound<'_, Job>) -> PyResult<()> {
-        let (before, has_failed) = (references(job), job.get().0.has_failed.load(Ordering::Acquire));
-        if before <= self.0.lock().harmless && !has_failed {
-            return Ok(());
-        }
-        let Some(watcher) = self.watcher(job.py()) else { return Ok(()) };
-        let is_lasting = watcher.call_method1("check", (job, has_failed))?.is_truthy()?;
-        // A thread may have failed during the check.
-        if job.get().0.has_failed.load(Ordering::Acquire) {
-            watcher.call_method1("check", (job, true))?;
-        }
-        if is_lasting {
-            let mut turn = self.0.lock();
-            turn.harmless = turn.harmless.max(before.min(references(job)));
-        }
         Ok(())
     }
 
@@ -110,55 +104,63 @@ impl Current {
     fn end(&self) {
         // The traceback may keep the job for long.
         let Some(job) = self.take_undecided() else { return };
-        let decision = Python::try_attach(|py| {
+        // In a forked child the queue does not exist.
+        if job.get().0.queue.get().queue().is_err() {
+            return;
+        }
+        let ended = Python::try_attach(|py| {
             let error = PyErr::take(py);
-            let decision = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
-                Some(error) => Some(after_error(py, error)),
-                None => self
-                    .is_done(job.bind(py))
-                    .map_err(|error| pass_on(py, error))
-                    .unwrap_or(false)
-                    .then_some(Decision::Accept),
+            let ended = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
+                Some(error) => job.get().0.decide(after_error(error.value(py))).map(drop),
+                None => self.end_without_error(job.bind(py)),
             };
+            let ended = ended.map_err(|error| pass_on(py, error)).ok();
             error.into_iter().for_each(|error| error.restore(py));
-            decision
+            ended
         });
-        let _ = match decision.unwrap_or(Some(Decision::Release)) {
-            Some(decision) => job.get().0.decide(decision).map(drop),
-            None => job.get().0.release_soon(),
-        };
+        if ended.flatten().is_none() {
+            // This fails only if the job is decided.
+            let _ = job.get().0.decide(Decision::Release);
+        }
+    }
+
+    fn end_without_error(&self, job: &Bound<'_, Job>) -> PyResult<()> {
+        let held = &job.get().0;
+        let Some(watcher) = self.watcher(job.py()) else { return held.set_aside() };
+        let has_left = self.0.lock().has_left;
+        if has_left || watcher.call_method1("has_finished", (job,))?.is_truthy()? {
+            return accept(job);
+        }
+        held.set_aside()?;
+        // The result of a call may have the job. Otherwise a traceback may keep it, and it would stay locked.
+        if !watcher.call_method0("is_in_call")?.is_truthy()? {
+            held.release_soon()?;
+        }
+        job.py().import(LOOPS)?.call_method1("warn", (job,)).map(drop)
     }
 
     /// Notes whether a `for` over a kept iterator is seen to end without an exception.
     fn leave(&self, py: Python<'_>) {
-        let has_job = self.0.lock().job.is_some();
-        let Some(watcher) = self.watcher(py).filter(|_| has_job) else { return };
+        let job = self.0.lock().job.as_ref().map(|job| job.clone_ref(py));
+        let Some((watcher, job)) = self.watcher(py).zip(job) else { return };
         let pending = PyErr::take(py);
-        match watcher.call_method0("has_left").and_then(|has_left| has_left.is_truthy()) {
+        match watcher.call_method1("has_finished", (job,)).and_then(|has_left| has_left.is_truthy()) {
             Ok(has_left) => self.0.lock().has_left |= has_left,
             Err(error) => pass_on(py, error),
         }
         pending.into_iter().for_each(|error| error.restore(py));
     }
+}
 
-    /// Returns whether the loop has finished its last job. Otherwise it logs a warning.
-    fn is_done(&self, job: &Bound<'_, Job>) -> PyResult<bool> {
-        let Some(watcher) = self.watcher(job.py()) else { return Ok(false) };
-        // In a forked child the queue does not exist.
-        if job.get().0.queue.get().queue().is_err() {
-            return Ok(false);
-        }
-        let has_left = self.0.lock().has_left;
-        let is_done = (has_left || watcher.call_method0("has_left")?.is_truthy()?)
-            && match self.check(job) {
-                Err(error) if error.is_instance_of::<PyTypeError>(job.py()) => false,
-                checked => checked.map(|()| true)?,
-            };
-        if !is_done {
-            watcher.call_method1("warn", (job,))?;
-        }
-        Ok(is_done)
+/// Accepts a job for an implicit loop. The first time, it logs how to be explicit.
+fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
+    let held = &job.get().0;
+    held.decide(Decision::Accept)?;
+    let native = held.queue.get();
+    if !native.has_advised.swap(true, Ordering::AcqRel) {
+        job.py().import(LOOPS)?.call_method1("advise", (native.queue()?.config().group_id.as_str(),))?;
     }
+    Ok(())
 }
 
 /// Handles an error during a drop, which cannot raise it: Ctrl-C comes again, and others are printed.
@@ -222,22 +224,6 @@ fn has_raised(py: Python<'_>) -> bool {
     has_raised
 }
 
-/// Returns the number of references to a job.
-fn references(job: &Bound<'_, Job>) -> isize {
-    #[allow(deprecated)]
-    job.as_any().get_refcnt()
-}
-
-/// Returns what becomes of the last job of a loop that an exception has left. Ctrl-C, a cancellation and an exit with success
-/// are orderly stops, and not failures of the job.
-fn after_error(py: Python<'_>, error: &PyErr) -> Decision {
-    let is_failure = match error.is_instance_of::<PySystemExit>(py) {
-        true => error.value(py).getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
-        false => error.is_instance_of::<PyException>(py),
-    };
-    if is_failure { Decision::Release } else { Decision::HandBack }
-}
-
 /// The iterator of `Queue`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeJobs {
@@ -258,7 +244,7 @@ impl NativeJobs {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<Job>>> {
-        self.place.current().turn(py)?;
+        self.place.current().turn(py, self.queue.get())?;
         let job = NativeQueue::awaited(self.queue.bind(py), None)?;
         job.iter().for_each(|job| self.place.current().set(py, job));
         Ok(job)

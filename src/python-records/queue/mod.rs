@@ -3,9 +3,10 @@
 //! The public classes, `strandline.Queue` and `strandline.AsyncQueue`, are written in Python
 //! (`python/strandline/queue.py`).
 
+mod job;
 mod loops;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -18,9 +19,9 @@ use strandline_client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfi
 use strandline_config::Scope;
 use tokio::sync::watch;
 
+pub use self::job::Job;
 use self::loops::Current;
 pub use self::loops::{NativeAsyncJobs, NativeJobs};
-use crate::message::{Message, MessageBatch};
 use crate::producer::{AsyncProducer, Producer};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::Running;
@@ -31,14 +32,13 @@ use strandline_python_source::Source;
 
 /// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
-/// How long an interrupt may take from a loop to the `close` of its queue.
-const UNWINDING: Duration = Duration::from_secs(1);
 
 /// The options of a new queue.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
 pub struct QueueSpec<'a, 'py> {
     pub topics: Vec<String>,
     pub group_id: &'a str,
+    pub acknowledgement: &'a str,
     pub start: Option<String>,
     pub idle_timeout: Option<f64>,
     pub config: Option<&'a Bound<'py, PyDict>>,
@@ -57,6 +57,14 @@ pub fn make<'py>(
             "a queue needs a topic and a group_id: queue(\"emails\", group_id=\"senders\")",
         ));
     }
+    let is_explicit = match wanted.acknowledgement {
+        "explicit" => true,
+        "implicit" => false,
+        other => {
+            let sentence = format!("acknowledgement is {other:?}: it must be \"explicit\" or \"implicit\"");
+            return Err(PyValueError::new_err(sentence));
+        }
+    };
     let values = source.values(py, Scope::Client, wanted.config, wanted.keywords, &[])?;
     let mut config = QueueConfig::new(wanted.group_id, wanted.topics);
     config.start = wanted.start;
@@ -64,7 +72,14 @@ pub fn make<'py>(
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
-    let native = NativeQueue { opened: Home::new("queue", opened), idle, source: source.clone(), run: OnceLock::new() };
+    let native = NativeQueue {
+        opened: Home::new("queue", opened),
+        idle,
+        source: source.clone(),
+        run: OnceLock::new(),
+        is_explicit,
+        has_advised: AtomicBool::new(false),
+    };
     py.import("strandline.queue")?.getattr(class)?.call1((native,))
 }
 
@@ -77,16 +92,22 @@ struct Opened {
     queue: Queue,
     /// Whether `run` may have jobs in work.
     is_running: watch::Sender<bool>,
-    /// The last jobs of loops that were left for an unknown reason. If it was Ctrl-C, `close` hands them back soon.
+    /// The last jobs of loops that have ended without a decision. If Ctrl-C was the reason, `close` hands them back.
     unfinished: Mutex<Vec<JobId>>,
 }
 
 impl Opened {
-    /// Releases the last jobs of loops that were left for an unknown reason: the program goes on, so it was no interrupt.
+    /// Releases the undecided last jobs of loops: the program goes on, so no interrupt has ended these loops.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
             self.queue.decide(id, Decision::Release);
         }
+    }
+
+    /// Removes a job from the unfinished ones. Returns `false` if it was released already.
+    fn reclaim(&self, id: JobId) -> bool {
+        let mut unfinished = self.unfinished.lock();
+        unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
 
     async fn close_now(self: Arc<Self>, within: Duration) {
@@ -120,6 +141,10 @@ pub struct NativeQueue {
     source: Arc<Source>,
     /// Set when `run` has begun.
     run: OnceLock<Run>,
+    /// Whether its loops never accept a job.
+    is_explicit: bool,
+    /// Whether a loop has accepted a job, and has logged how to be explicit.
+    has_advised: AtomicBool,
 }
 
 /// A call of `run`. It decides about each job itself, so one that is dropped was interrupted, and is handed back.
@@ -136,23 +161,7 @@ impl NativeQueue {
     /// Returns the next job if it has arrived.
     fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
         slf.get().release_unfinished()?;
-        slf.get().queue()?.take().map(|job| NativeQueue::job(slf, &job)).transpose()
-    }
-
-    fn job(slf: &Bound<'_, Self>, job: &queue::Job) -> PyResult<Py<Job>> {
-        let batch = Arc::new(MessageBatch::read(&job.record, slf.get().source.registry().cloned()));
-        let held = Held {
-            queue: slf.clone().unbind(),
-            id: job.id,
-            deliveries: job.deliveries,
-            is_suspect: job.is_suspect,
-            is_last: job.is_last,
-            decided: Mutex::new(None),
-            awaits_letter: AtomicBool::new(false),
-            has_failed: AtomicBool::new(false),
-        };
-        let made = PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(Arc::new(held)));
-        Py::new(slf.py(), made)
+        slf.get().queue()?.take().map(|job| Job::create(slf, &job)).transpose()
     }
 
     /// Waits for the next job until the deadline. Returns `None` if there is none, or if the queue was closed.
@@ -189,7 +198,7 @@ impl NativeQueue {
                 }
             } else {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
-                current.iter().try_for_each(|current| current.turn(py))?;
+                current.iter().try_for_each(|current| current.turn(py, native.get()))?;
             }
             // A task that is cancelled while it waits has taken no job.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
@@ -265,7 +274,7 @@ impl NativeQueue {
 
     /// Return a job that has arrived with its last delivery, also after `stop`.
     fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Job>>> {
-        slf.get().queue()?.take_last().map(|job| NativeQueue::job(slf, &job)).transpose()
+        slf.get().queue()?.take_last().map(|job| Job::create(slf, &job)).transpose()
     }
 
     /// Wait until the brokers have answered all decisions so far.
@@ -279,7 +288,7 @@ impl NativeQueue {
         Ok(Call::raw(async move { queue.flush().await }, nothing).later("AsyncQueue.flush", slf))
     }
 
-    /// Release the last jobs of loops that were left for an unknown reason.
+    /// Release the last jobs of loops that have ended without a decision.
     fn release_unfinished(&self) -> PyResult<()> {
         self.opened.get()?.release_unfinished();
         Ok(())
@@ -292,7 +301,7 @@ impl NativeQueue {
         Ok(())
     }
 
-    /// Return an iterator that accepts each job at the next turn.
+    /// Return the iterator of a loop.
     fn jobs(slf: &Bound<'_, Self>) -> NativeJobs {
         NativeJobs::new(slf)
     }
@@ -329,179 +338,5 @@ impl Drop for NativeQueue {
         if let Ok(opened) = self.opened.get() {
             runtime::close_behind(opened.clone(), CLOSE);
         }
-    }
-}
-
-/// A job that this process has taken. If it is dropped without a decision, it is released.
-struct Held {
-    /// Keeps the queue open.
-    queue: Py<NativeQueue>,
-    id: JobId,
-    deliveries: i16,
-    is_suspect: bool,
-    is_last: bool,
-    decided: Mutex<Option<Decision>>,
-    /// Whether it was rejected, and the broker learns that only after its dead letter is written.
-    awaits_letter: AtomicBool,
-    /// Whether a thread or a task that had it has ended with an uncaught exception.
-    has_failed: AtomicBool,
-}
-
-impl Held {
-    /// Decides about the job, unless that was done before.
-    fn decide(&self, decision: Decision) -> PyResult<bool> {
-        let queue = self.queue.get().queue()?;
-        let mut decided = self.decided.lock();
-        match *decided {
-            None => {
-                *decided = Some(decision);
-                if decision == Decision::Reject && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters) {
-                    self.awaits_letter.store(true, Ordering::Release);
-                    return Ok(true);
-                }
-                Ok(queue.decide(self.id, decision))
-            }
-            Some(before) if before == decision => Ok(true),
-            Some(before) => {
-                drop(decided);
-                let done = match before {
-                    Decision::Accept | Decision::DeadLetter => "accepted",
-                    Decision::Release | Decision::HandBack => "released",
-                    Decision::Reject => "rejected",
-                };
-                Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
-            }
-        }
-    }
-
-    /// Releases the job when the queue is used again or after a moment, unless an interrupt closes the queue before.
-    fn release_soon(&self) -> PyResult<()> {
-        let opened = self.queue.get().opened.get()?;
-        self.decided.lock().get_or_insert(Decision::Release);
-        opened.unfinished.lock().push(self.id);
-        let opened = Arc::downgrade(opened);
-        runtime::handle()?.spawn(async move {
-            tokio::time::sleep(UNWINDING).await;
-            if let Some(opened) = opened.upgrade() {
-                opened.release_unfinished();
-            }
-        });
-        Ok(())
-    }
-
-    fn is_decided(&self) -> bool {
-        self.decided.lock().is_some()
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        let native = self.queue.get();
-        if (self.decided.get_mut().is_none() || *self.awaits_letter.get_mut())
-            && let Ok(queue) = native.queue()
-        {
-            queue.decide(self.id, if native.run.get().is_some() { Decision::HandBack } else { Decision::Release });
-        }
-    }
-}
-
-/// A message of a queue: no other member of the group gets it while its lock lasts. The lock is renewed until the job is
-/// accepted, released or rejected.
-///
-/// It has all that a `Message` has. A loop over a queue accepts each job at its next turn, and releases it if the body
-/// raises.
-#[pyclass(frozen, extends = Message, module = "strandline")]
-pub struct Job(Arc<Held>);
-
-#[pymethods]
-impl Job {
-    /// How often the group has got this message, this time included.
-    #[getter]
-    fn deliveries(&self) -> i16 {
-        self.0.deliveries
-    }
-
-    /// Whether the job was accepted, released or rejected.
-    #[getter]
-    fn decided(&self) -> bool {
-        self.0.is_decided()
-    }
-
-    /// The job is done: no member gets it again.
-    ///
-    /// Returns
-    /// -------
-    /// bool
-    ///     `False` if its lock was lost meanwhile, so that another member gets it, or has got it. That happens if this
-    ///     process could not reach the cluster for about 30 seconds.
-    ///
-    /// Raises
-    /// ------
-    /// InvalidRequestError
-    ///     If the job was released or rejected before.
-    fn accept(&self) -> PyResult<bool> {
-        self.0.decide(Decision::Accept)
-    }
-
-    /// Give the job back: a member of the group gets it again, perhaps this one.
-    ///
-    /// Returns
-    /// -------
-    /// bool
-    ///     As in `accept`.
-    fn release(&self) -> PyResult<bool> {
-        self.0.decide(Decision::Release)
-    }
-
-    /// Give the job up: no member gets it again. If the group has a dead-letter topic, the broker copies it there.
-    ///
-    /// Returns
-    /// -------
-    /// bool
-    ///     As in `accept`.
-    fn reject(&self) -> PyResult<bool> {
-        self.0.decide(Decision::Reject)
-    }
-
-    /// Renew the lock now. It is also renewed by itself, long before it ends.
-    fn renew(&self) -> PyResult<()> {
-        self.0.queue.get().queue()?.renew(self.0.id);
-        Ok(())
-    }
-
-    /// Whether it has used up half of its deliveries.
-    #[getter]
-    fn _is_suspect(&self) -> bool {
-        self.0.is_suspect
-    }
-
-    /// Whether this is its last delivery.
-    #[getter]
-    fn _is_last(&self) -> bool {
-        self.0.is_last
-    }
-
-    /// Whether its handler has rejected it, and its dead letter is not written yet.
-    #[getter]
-    fn _awaits_letter(&self) -> bool {
-        self.0.awaits_letter.load(Ordering::Acquire)
-    }
-
-    /// Note that a thread or a task has failed with it, so that no loop accepts it.
-    fn _note_failure(&self) {
-        self.0.has_failed.store(true, Ordering::Release);
-    }
-
-    /// Report that the job is in the dead-letter topic.
-    fn _dead_lettered(&self) -> PyResult<bool> {
-        match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
-            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, Decision::Reject)),
-            false => self.0.decide(Decision::DeadLetter),
-        }
-    }
-
-    fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
-        let message = slf.as_super().get().__repr__();
-        Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
     }
 }

@@ -208,6 +208,10 @@ macro_rules! creates_clients {
             /// *topics : str
             /// group_id : str
             ///     The group whose members share the messages. Each message is with one member at a time.
+            /// acknowledgement : {"explicit", "implicit"}, default "implicit"
+            ///     What finishes a job of a loop. With `"explicit"`, only `job.accept()` or the end of `with job:` does, and
+            ///     the loop raises `InvalidRequestError` if its last job is undecided. With `"implicit"`, the next turn,
+            ///     `break` and `return` accept the job too, even if its work is not done. `run` is the same with both.
             /// auto_offset_reset : str, optional
             ///     Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
             ///     the last hour. It becomes a config of the group. By default the group keeps its own, and a group
@@ -221,13 +225,14 @@ macro_rules! creates_clients {
             /// ------
             /// InvalidConfigError
             ///     If a key is unknown or a value is invalid.
-            #[pyo3(signature = (*topics, group_id, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn queue<'py>(
                 &self,
                 py: Python<'py>,
                 topics: Vec<String>,
                 group_id: &str,
+                acknowledgement: &str,
                 auto_offset_reset: Option<String>,
                 idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
@@ -237,6 +242,7 @@ macro_rules! creates_clients {
                 let wanted = queue::QueueSpec {
                     topics,
                     group_id,
+                    acknowledgement,
                     start,
                     idle_timeout,
                     config: config.as_deref(),
@@ -249,15 +255,16 @@ macro_rules! creates_clients {
             ///
             /// Parameters
             /// ----------
-            /// *topics, group_id, auto_offset_reset, idle_timeout, config, **configs
+            /// *topics, group_id, acknowledgement, auto_offset_reset, idle_timeout, config, **configs
             ///     As in `queue`.
-            #[pyo3(signature = (*topics, group_id, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn async_queue<'py>(
                 &self,
                 py: Python<'py>,
                 topics: Vec<String>,
                 group_id: &str,
+                acknowledgement: &str,
                 auto_offset_reset: Option<String>,
                 idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
@@ -267,6 +274,7 @@ macro_rules! creates_clients {
                 let wanted = queue::QueueSpec {
                     topics,
                     group_id,
+                    acknowledgement,
                     start,
                     idle_timeout,
                     config: config.as_deref(),

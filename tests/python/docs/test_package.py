@@ -68,7 +68,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     allowed = tmp_path / "allowed"
     names = r"\w+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)"
     names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
-    allowed.write_text(rf"strandline\.({names}|_callers\.(_steps|calls))")
+    allowed.write_text(rf"strandline\.({names}|_loops\._steps)")
     # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
     config = tmp_path / "mypy.ini"

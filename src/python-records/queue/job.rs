@@ -1,0 +1,245 @@
+//! A job of a queue, and the decision about it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pyo3::exceptions::{PyException, PyGeneratorExit, PySystemExit};
+use pyo3::prelude::*;
+use strandline_client::queue::{self, Decision, JobId};
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::errors;
+
+use super::NativeQueue;
+use crate::message::{Message, MessageBatch};
+
+/// How long an interrupt may take from a loop to the `close` of its queue.
+const UNWINDING: Duration = Duration::from_secs(1);
+
+/// Returns what becomes of a job whose work an exception has ended. Ctrl-C, a cancellation and an exit with success are
+/// orderly stops, and not failures of the job. The end of a generator may hide a failure of its caller.
+pub(super) fn after_error(error: &Bound<'_, PyAny>) -> Decision {
+    let is_failure = match error.is_instance_of::<PySystemExit>() {
+        true => error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
+        false => error.is_instance_of::<PyException>() || error.is_instance_of::<PyGeneratorExit>(),
+    };
+    if is_failure { Decision::Release } else { Decision::HandBack }
+}
+
+/// A job that this process has taken. If it is dropped without a decision, it is released.
+pub(super) struct Held {
+    /// Keeps the queue open.
+    pub(super) queue: Py<NativeQueue>,
+    id: JobId,
+    deliveries: i16,
+    is_suspect: bool,
+    is_last: bool,
+    decided: Mutex<Option<Decision>>,
+    /// Whether it was rejected, and the broker learns that only after its dead letter is written.
+    awaits_letter: AtomicBool,
+    /// Whether its loop has ended without a decision; see [`Held::set_aside`].
+    is_aside: AtomicBool,
+}
+
+impl Held {
+    /// Decides about the job, unless that was done before.
+    pub(super) fn decide(&self, decision: Decision) -> PyResult<bool> {
+        let queue = self.queue.get().queue()?;
+        let mut decided = self.decided.lock();
+        match *decided {
+            None => {
+                *decided = Some(decision);
+                if self.is_aside.load(Ordering::Acquire) && !self.queue.get().opened.get()?.reclaim(self.id) {
+                    return Ok(false);
+                }
+                if decision == Decision::Reject && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters) {
+                    self.awaits_letter.store(true, Ordering::Release);
+                    return Ok(true);
+                }
+                Ok(queue.decide(self.id, decision))
+            }
+            Some(before) if before == decision => Ok(true),
+            Some(before) => {
+                drop(decided);
+                let done = match before {
+                    Decision::Accept | Decision::DeadLetter => "accepted",
+                    Decision::Release | Decision::HandBack => "released",
+                    Decision::Reject => "rejected",
+                };
+                Err(errors::invalid(format!("the job was {done} already: decide once about a job")))
+            }
+        }
+    }
+
+    /// Releases the job when its queue is used again, unless the program decides about it before. If an interrupt closes
+    /// the queue, the job is handed back.
+    pub(super) fn set_aside(&self) -> PyResult<()> {
+        self.queue.get().opened.get()?.unfinished.lock().push(self.id);
+        self.is_aside.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Releases a job that was set aside after a moment, also if its queue is not used again.
+    pub(super) fn release_soon(&self) -> PyResult<()> {
+        let (opened, id) = (Arc::downgrade(self.queue.get().opened.get()?), self.id);
+        runtime::handle()?.spawn(async move {
+            tokio::time::sleep(UNWINDING).await;
+            if let Some(opened) = opened.upgrade().filter(|opened| opened.reclaim(id)) {
+                opened.queue.decide(id, Decision::Release);
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn is_decided(&self) -> bool {
+        self.decided.lock().is_some()
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if self.decided.get_mut().is_none() && *self.is_aside.get_mut() {
+            // In a forked child the queue does not exist.
+            let _ = self.release_soon();
+            return;
+        }
+        let native = self.queue.get();
+        if (self.decided.get_mut().is_none() || *self.awaits_letter.get_mut())
+            && let Ok(queue) = native.queue()
+        {
+            queue.decide(self.id, if native.run.get().is_some() { Decision::HandBack } else { Decision::Release });
+        }
+    }
+}
+
+/// A message of a queue: no other member of the group gets it while its lock lasts. The lock is renewed until the job is
+/// accepted, released or rejected.
+///
+/// It has all that a `Message` has. `with job:` accepts it at the end of the block, and releases it if the block raises,
+/// unless the block has decided about it.
+#[pyclass(frozen, extends = Message, module = "strandline")]
+pub struct Job(pub(super) Held);
+
+impl Job {
+    /// Creates the object for a job that the queue has taken.
+    pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::Job) -> PyResult<Py<Job>> {
+        let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
+        let held = Held {
+            queue: native.clone().unbind(),
+            id: job.id,
+            deliveries: job.deliveries,
+            is_suspect: job.is_suspect,
+            is_last: job.is_last,
+            decided: Mutex::new(None),
+            awaits_letter: AtomicBool::new(false),
+            is_aside: AtomicBool::new(false),
+        };
+        Py::new(native.py(), PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(Job(held)))
+    }
+}
+
+#[pymethods]
+impl Job {
+    /// How often the group has got this message, this time included.
+    #[getter]
+    fn deliveries(&self) -> i16 {
+        self.0.deliveries
+    }
+
+    /// Whether the job was accepted, released or rejected.
+    #[getter]
+    fn decided(&self) -> bool {
+        self.0.is_decided()
+    }
+
+    /// The job is done: no member gets it again.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     `False` if its lock was lost meanwhile, so that another member gets it, or has got it. That happens if this
+    ///     process could not reach the cluster for about 30 seconds.
+    ///
+    /// Raises
+    /// ------
+    /// InvalidRequestError
+    ///     If the job was released or rejected before.
+    fn accept(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Accept)
+    }
+
+    /// Give the job back: a member of the group gets it again, perhaps this one.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     As in `accept`.
+    fn release(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Release)
+    }
+
+    /// Give the job up: no member gets it again. If the group has a dead-letter topic, the broker copies it there.
+    ///
+    /// Returns
+    /// -------
+    /// bool
+    ///     As in `accept`.
+    fn reject(&self) -> PyResult<bool> {
+        self.0.decide(Decision::Reject)
+    }
+
+    /// Renew the lock now. It is also renewed by itself, long before it ends.
+    fn renew(&self) -> PyResult<()> {
+        self.0.queue.get().queue()?.renew(self.0.id);
+        Ok(())
+    }
+
+    /// Whether it has used up half of its deliveries.
+    #[getter]
+    fn _is_suspect(&self) -> bool {
+        self.0.is_suspect
+    }
+
+    /// Whether this is its last delivery.
+    #[getter]
+    fn _is_last(&self) -> bool {
+        self.0.is_last
+    }
+
+    /// Whether its handler has rejected it, and its dead letter is not written yet.
+    #[getter]
+    fn _awaits_letter(&self) -> bool {
+        self.0.awaits_letter.load(Ordering::Acquire)
+    }
+
+    /// Report that the job is in the dead-letter topic.
+    fn _dead_lettered(&self) -> PyResult<bool> {
+        match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
+            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, Decision::Reject)),
+            false => self.0.decide(Decision::DeadLetter),
+        }
+    }
+
+    fn __enter__(slf: Bound<'_, Self>) -> Bound<'_, Self> {
+        slf
+    }
+
+    #[pyo3(signature = (_kind, error, _traceback, /))]
+    fn __exit__(
+        &self,
+        _kind: &Bound<'_, PyAny>,
+        error: Option<&Bound<'_, PyAny>>,
+        _traceback: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        if !self.0.is_decided() {
+            self.0.decide(error.map_or(Decision::Accept, after_error))?;
+        }
+        Ok(())
+    }
+
+    fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
+        let message = slf.as_super().get().__repr__();
+        Ok(message.replacen("Message(", &format!("Job(deliveries={}, ", slf.get().0.deliveries), 1))
+    }
+}
