@@ -15,6 +15,7 @@ use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
 };
+use strandline_protocol::ErrorCode;
 
 use super::Failure;
 use super::connect::{self, Connect, pair};
@@ -60,6 +61,9 @@ enum Action {
         /// A topic config (may be repeated)
         #[arg(long = "config", value_name = "KEY=VALUE")]
         configs: Vec<String>,
+        /// Leave an existing topic as it is, without an error
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Show partitions, leaders, replicas, and the configs that are set for the topic
     Describe {
@@ -123,7 +127,7 @@ impl Topics {
             Action::List { internal } => list(admin, *internal).await?.write(output, self.json),
             Action::Describe { names } => self.describe(admin, names, output).await,
             Action::Offsets { name, time } => self.offsets(admin, name, time).await?.write(output, self.json),
-            Action::Create { name, partitions, replication_factor, configs } => {
+            Action::Create { name, partitions, replication_factor, configs, if_not_exists } => {
                 let configs = pairs("--config", configs)?.into_iter();
                 let topic = NewTopic {
                     name: name.clone(),
@@ -133,7 +137,12 @@ impl Topics {
                     ..NewTopic::default()
                 };
                 let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
-                let done = each(admin.create_topics(&[topic], false).await?, |name, created| {
+                let mut results = admin.create_topics(&[topic], false).await?;
+                results.retain(|(_, result)| {
+                    let code = result.as_ref().err().and_then(|error| error.code());
+                    !(*if_not_exists && code == Some(ErrorCode::TOPIC_ALREADY_EXISTS))
+                });
+                let done = each(results, |name, created| {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
                 });

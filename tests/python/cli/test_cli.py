@@ -103,6 +103,13 @@ def test_a_topic_is_created_described_altered_and_deleted(run: Run) -> None:
     assert "UNKNOWN_TOPIC_OR_PARTITION" in run("topics", "describe", name, fails=1)
 
 
+def test_if_not_exists_leaves_an_existing_topic_alone(run: Run) -> None:
+    name = f"cli-{uuid.uuid4().hex[:8]}"
+    assert name in run("topics", "create", name, "--partitions", "2", "--if-not-exists")
+    assert run("topics", "create", name, "--partitions", "3", "--if-not-exists") == ""
+    assert [row["partitions"] for row in rows(run("topics", "list", "--json")) if row["topic"] == name] == [2]
+
+
 def test_produced_lines_are_consumed(run: Run, topic: str) -> None:
     run("produce", topic, "-K", ":", "-z", "zstd", "-H", "from=test", stdin="UA:one\nDL:two\nUA:three\n:four\nfive\n")
     lines = run("consume", topic, "-e", "-f", r"%k=%v %h\n").splitlines()
