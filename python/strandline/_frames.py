@@ -6,6 +6,7 @@ refuses some types. Here each column keeps what it shows, or an error names it.
 
 from __future__ import annotations
 
+import dataclasses
 import datetime as dt
 import enum
 import json
@@ -467,8 +468,12 @@ def _name(key: object) -> str:
 
 
 def _of_library(value: object) -> str:
-    """Return a value of numpy or pandas as JSON."""
+    """Return a dataclass, a pydantic model, or a value of numpy or pandas as JSON."""
     kind = type(value)
+    if (dump := getattr(kind, "model_dump_json", None)) is not None:
+        return str(dump(value))
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return written({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
     if kind.__module__.startswith("numpy"):
         known: Any = value
         if getattr(known, "dtype", None) is not None and known.dtype.kind == "f" and not known.shape:

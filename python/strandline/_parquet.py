@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
+from strandline._arguments import convert
 from strandline._system import until_pipe_closes
 
 if TYPE_CHECKING:
@@ -27,7 +28,10 @@ if TYPE_CHECKING:
 def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
     """Write a scan to a file, and return the number of rows."""
     filesystem = options.pop("filesystem", None)
-    elsewhere = filesystem is not None or hasattr(where, "write") or "://" in os.fspath(where)
+    elsewhere = filesystem is not None or hasattr(where, "write")
+    if not elsewhere:
+        where = convert.path("where", where)
+        elsewhere = "://" in where
     with _copied(where, filesystem) if elsewhere else _when_complete(Path(where)) as file:
         rows = _write(scan, file, progress, options, whole=True)
         if rows is None:

@@ -12,13 +12,26 @@ from pathlib import Path
 from re import Pattern
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Final, Literal, NoReturn, Protocol, SupportsIndex, TypeAlias, TypeVar, final
+from typing import Any, ClassVar, Final, Literal, NoReturn, Protocol, SupportsIndex, TypeAlias, TypeVar, final
 
 import pandas
 import polars
 import pyarrow
 from typing_extensions import Buffer, Required, Self, TypedDict, Unpack, disjoint_base
 
+from strandline._arguments import (
+    Configs,
+    Duration,
+    Names,
+    Numbers,
+    Partition,
+    Partitions,
+    PathName,
+    Settings,
+    Size,
+    TopicName,
+    Topics,
+)
 from strandline._pipelines.specs import Rows, Table
 from strandline._pool import Worked
 from strandline.differences import Differences
@@ -88,6 +101,7 @@ __all__ = [
     "RequestFault",
     "Topic",
     "Transaction",
+    "_Convert",
     "__version__",
     "_after_fork",
     "_at_exit",
@@ -102,13 +116,10 @@ __version__: Final[str]
 _T = TypeVar("_T")
 _Later: TypeAlias = Coroutine[Any, Any, _T]
 _Bytes: TypeAlias = Buffer | str
-_Payload: TypeAlias = _Bytes | dict[Any, Any]
+_Payload: TypeAlias = _Bytes | dict[Any, Any] | list[Any] | _Dataclass | _Model
 _Config: TypeAlias = (
     str | int | float | bool | _timedelta | PathLike[str] | Sequence[str] | SSLContext | Callable[[], Any] | None
 )
-_Configs: TypeAlias = dict[str, Any]
-# The settings of a client: a dict, or the path of a properties file.
-_Settings: TypeAlias = dict[str, Any] | str | PathLike[str]
 _Headers: TypeAlias = Mapping[str, _Bytes | None] | Iterable[tuple[str, _Bytes | None]]
 # Milliseconds since 1970 (an int, or text of digits), a date or datetime, or text in ISO 8601; without a zone in UTC.
 _Mask: TypeAlias = (
@@ -121,16 +132,22 @@ _Mask: TypeAlias = (
 _Moment: TypeAlias = int | _date | str
 
 class _PipelineOptions(TypedDict, total=False):
-    inputs: Required[Mapping[str, Rows | Table | str]]
-    output: str | None
+    inputs: Required[Mapping[str, Rows | Table | TopicName]]
+    output: TopicName | None
     key: str | list[str] | Mapping[str, str | list[str]] | None
     value_format: Literal["json", "json-schema", "avro", "protobuf"]
-    window: str | _timedelta | None
-    lateness: str | _timedelta
-    idle: str | _timedelta | None
+    window: Duration | None
+    lateness: Duration
+    idle: Duration | None
     start: Any
     batch_rows: int
-    memory: int
+    memory: Size
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+class _Model(Protocol):
+    def model_dump_json(self) -> str: ...
 
 class _Schema(Protocol):
     def __arrow_c_schema__(self) -> object: ...
@@ -141,8 +158,6 @@ class _Stream(Protocol):
 class _Array(Protocol):
     def __arrow_c_array__(self, requested_schema: Any = None) -> Any: ...
 
-# Text such as "12h", or seconds.
-_Duration: TypeAlias = str | float | _timedelta
 _Position: TypeAlias = (
     SupportsIndex
     | Mapping[Any, SupportsIndex]
@@ -154,7 +169,6 @@ _Position: TypeAlias = (
     | Committed
 )
 _Decoding: TypeAlias = Literal["binary", "utf8", "int16", "int32", "int64", "float32", "float64"]
-_Partition: TypeAlias = TopicPartition | tuple[str, int]
 _Callback: TypeAlias = Callable[[list[TopicPartition]], object]
 _AsyncCallback: TypeAlias = Callable[[list[TopicPartition]], Awaitable[object] | object]
 _Offsets: TypeAlias = (
@@ -180,11 +194,11 @@ def main(argv: Sequence[str | PathLike[str]]) -> int:
     """Runs the command line `argv` (program name first) with the GIL released, and returns its exit code."""
 
 def connect(
-    bootstrap_servers: str | Sequence[str] | None = None,
+    bootstrap_servers: str | Sequence[str] | Configs | None = None,
     *,
     schema_registry: str | Sequence[str] | dict[str, str] | None = None,
     store: str | PathLike[str] | dict[str, str] | None = None,
-    config: _Settings | None = None,
+    config: Settings | None = None,
     **configs: _Config,
 ) -> Client:
     """Create a client of a Kafka cluster that runs elsewhere. The first request opens the first connection.
@@ -225,7 +239,7 @@ def connect(
     'flights'
     """
 
-def open_log(data_dir: str | PathLike[str], cluster_id: str | None = None, **options: str) -> DataDir:
+def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) -> DataDir:
     """Open the data dir of a stopped broker, or an object store with remote segments, to read topics as tables without a
     broker.
 
@@ -276,15 +290,38 @@ def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
 
+@final
+class _Convert:
+    @staticmethod
+    def seconds(name: str, value: object) -> float: ...
+    @staticmethod
+    def duration(name: str, value: object) -> float: ...
+    @staticmethod
+    def size(name: str, value: object) -> int: ...
+    @staticmethod
+    def path(name: str, value: object) -> str: ...
+    @staticmethod
+    def paths(name: str, value: object) -> list[str]: ...
+    @staticmethod
+    def topic(name: str, value: object) -> str: ...
+    @staticmethod
+    def topics(name: str, value: object) -> list[str]: ...
+    @staticmethod
+    def names(name: str, value: object) -> list[str]: ...
+    @staticmethod
+    def numbers(name: str, value: object) -> list[int]: ...
+
 class _Connected:
     """What `Cluster` and `Client` have in common."""
 
     def create_topic(
         self,
-        name: str,
+        name: TopicName,
         partitions: int = 1,
         replication_factor: int | None = None,
-        config: _Configs | None = None,
+        config: Settings | None = None,
+        *,
+        exist_ok: bool = False,
         **configs: _Config,
     ) -> Topic:
         """Create a topic and return it. When this returns, every reachable broker of this package knows the topic.
@@ -298,17 +335,19 @@ class _Connected:
         config, **configs
             Kafka's topic keys, as keywords with underscores (`retention_ms=60_000`), or with dots in the dict
             `config`.
+        exist_ok : bool, default False
+            If the topic exists, return it as it is, whatever its partitions and configs are.
 
         Raises
         ------
         TopicAlreadyExistsError
-            If there is a topic with this name.
+            If there is a topic with this name, unless `exist_ok`.
         InvalidTopicError
             If the name is invalid.
         InvalidConfigError
             If a key is unknown or a value is invalid.
         """
-    def topic(self, name: str) -> Topic:
+    def topic(self, name: TopicName) -> Topic:
         """Return a topic by its name; sends no request yet.
 
         Parameters
@@ -319,9 +358,9 @@ class _Connected:
         self,
         other: Cluster | Client,
         *,
-        topics: list[str] | None = None,
+        topics: Topics | None = None,
         limit: int = 10_000,
-        ignore: list[str] | None = None,
+        ignore: Names | None = None,
         by: Literal["offset", "key"] = "offset",
     ) -> Differences:
         """Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
@@ -332,7 +371,7 @@ class _Connected:
         Parameters
         ----------
         other : Cluster or Client
-        topics : list of str, optional
+        topics : str, Topic or list of those, optional
             The topics to compare; by default all but internal ones.
         limit : int, default 10000
             The largest number of differences to return.
@@ -385,7 +424,7 @@ class _Connected:
         ----------
         group_id : str
         """
-    def producer(self, config: _Settings | None = None, **configs: _Config) -> Producer:
+    def producer(self, config: Settings | None = None, **configs: _Config) -> Producer:
         """Create a producer for the cluster.
 
         Parameters
@@ -401,17 +440,17 @@ class _Connected:
         """
     def consumer(
         self,
-        *topics: str,
+        *topics: Topics,
         group_id: str | None = None,
         stop_at_end: bool = False,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Consumer:
         """Create a consumer of these topics; see `Consumer`.
 
         Parameters
         ----------
-        *topics : str
+        *topics : str, Topic or list of those
             Without topics, call `subscribe` or `assign` before reading.
         group_id : str, optional
             The group that shares the partitions; by default the consumer reads all of them.
@@ -430,19 +469,19 @@ class _Connected:
         """
     def queue(
         self,
-        *topics: str,
+        *topics: Topics,
         group_id: str,
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         auto_offset_reset: str | None = None,
-        idle_timeout: float | None = None,
-        config: _Configs | None = None,
+        idle_timeout: Duration | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Queue:
         """Create a queue: a member of a share group, which gets the topics' messages one by one; see `Queue`.
 
         Parameters
         ----------
-        *topics : str
+        *topics : str, Topic or list of those
         group_id : str
             The group whose members share the messages. Each message is with one member at a time.
         acknowledgement : {"explicit", "implicit"}, default "implicit"
@@ -453,7 +492,7 @@ class _Connected:
             Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
             the last hour. It becomes a config of the group. By default the group keeps its own, and a group
             without one begins at the earliest message.
-        idle_timeout : float, optional
+        idle_timeout : float, str or timedelta, optional
             Loops and `run` end if no message arrives for this many seconds. By default they wait for ever.
         config, **configs
             Keys that all clients have, as in `connect`.
@@ -465,12 +504,12 @@ class _Connected:
         """
     def async_queue(
         self,
-        *topics: str,
+        *topics: Topics,
         group_id: str,
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         auto_offset_reset: str | None = None,
-        idle_timeout: float | None = None,
-        config: _Configs | None = None,
+        idle_timeout: Duration | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> AsyncQueue:
         """Create a queue for asyncio; see `AsyncQueue`.
@@ -513,7 +552,7 @@ class _Connected:
         ...     print(urlopen(console.url).status)
         200
         """
-    def async_producer(self, config: _Settings | None = None, **configs: _Config) -> AsyncProducer:
+    def async_producer(self, config: Settings | None = None, **configs: _Config) -> AsyncProducer:
         """Create a producer for asyncio; see `AsyncProducer`.
 
         Parameters
@@ -523,10 +562,10 @@ class _Connected:
         """
     def async_consumer(
         self,
-        *topics: str,
+        *topics: Topics,
         group_id: str | None = None,
         stop_at_end: bool = False,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> AsyncConsumer:
         """Create a consumer of these topics for asyncio; see `AsyncConsumer`.
@@ -536,7 +575,7 @@ class _Connected:
         *topics, group_id, stop_at_end, config, **configs
             As in `consumer`.
         """
-    def doctor(self, topic: str | None = None, group: str | None = None) -> Diagnosis:
+    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> Diagnosis:
         """Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
 
         It tries every address that the brokers advertise, TLS and authentication, compares the clocks, and looks for
@@ -544,7 +583,7 @@ class _Connected:
 
         Parameters
         ----------
-        topic : str, optional
+        topic : str or Topic, optional
             Also check this topic: whether it exists, has records, and has an open transaction.
         group : str, optional
             Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
@@ -639,7 +678,7 @@ class Cluster(_Connected):
     """
     def __new__(
         cls,
-        data_dir: str | PathLike[str] | None = None,
+        data_dir: PathName | None = None,
         *,
         brokers: int = 1,
         isolation: Literal["thread", "process"] = "thread",
@@ -650,8 +689,8 @@ class Cluster(_Connected):
         acls: Sequence[Acl] | None = None,
         schema_registry: bool = False,
         iceberg: bool = False,
-        from_snapshot: str | PathLike[str] | None = None,
-        config: _Configs | None = None,
+        from_snapshot: PathName | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     @property
@@ -737,7 +776,7 @@ class Cluster(_Connected):
         last such table is dropped; until then this metric counts them. Brokers in processes of their own share no bytes
         with tables: there it is 0.
         """
-    def snapshot(self, path: str | PathLike[str], *, topics: list[str] | None = None) -> None:
+    def snapshot(self, path: PathName, *, topics: Topics | None = None) -> None:
         """Write a snapshot of this cluster, as of one moment during this call.
 
         It has what `fork` copies: records, groups, transactions, users, permissions and configs. Read it with `open_log`, and
@@ -750,7 +789,7 @@ class Cluster(_Connected):
             A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced when the new one is
             complete. A folder on the volume of the data shares the files of closed segments. On another volume they are
             copied, except for those that the older snapshot has.
-        topics : list of str, optional
+        topics : str, Topic or list of those, optional
             The topics to copy; by default all.
 
         Examples
@@ -766,7 +805,7 @@ class Cluster(_Connected):
         ...     cluster.topic("flights").record_count
         1
         """
-    def fork(self, data_dir: str | PathLike[str] | None = None, *, topics: list[str] | None = None) -> Cluster:
+    def fork(self, data_dir: PathName | None = None, *, topics: Topics | None = None) -> Cluster:
         """Start an independent copy of this cluster, with everything that it has at this moment.
 
         The copy has all records, groups with their offsets, transactions, users, permissions and configs. It can be changed
@@ -783,7 +822,7 @@ class Cluster(_Connected):
             A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
             copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
             what the copy has written to the object store.
-        topics : list of str, optional
+        topics : str, Topic or list of those, optional
             The topics to copy; by default all. Groups, users and permissions are always copied.
 
         Returns
@@ -840,7 +879,7 @@ class Cluster(_Connected):
     @property
     def network(self) -> Network:
         """The network between the brokers, which can be cut and healed."""
-    def add_broker(self, *, config: Mapping[str, object] | None = None, **configs: object) -> Broker:
+    def add_broker(self, *, config: Settings | None = None, **configs: object) -> Broker:
         """Start one more broker, and return it when it serves.
 
         It has the next node id, a free port and no replicas: `admin().balance()` gives it its share. A cluster that was
@@ -873,8 +912,8 @@ class Cluster(_Connected):
         self,
         broker: int,
         *,
-        throttle: int | None = None,
-        timeout: float | None = 300.0,
+        throttle: Size | None = None,
+        timeout: Duration | None = 300.0,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan:
         """Move all replicas of a broker to the others, stop it, and delete its data.
@@ -888,7 +927,7 @@ class Cluster(_Connected):
             The broker's node id.
         throttle, progress
             As in `Admin.balance`.
-        timeout : float or None, default 300.0
+        timeout : float, str, timedelta or None, default 300.0
             In seconds. The same call continues after a timeout.
 
         Returns
@@ -961,7 +1000,7 @@ class Cluster(_Connected):
         ...     cluster.brokers[0].state
         'running'
         """
-    def wait_healthy(self, timeout: float = 30.0) -> None:
+    def wait_healthy(self, timeout: Duration = 30.0) -> None:
         """Wait until the cluster is healthy.
 
         Then every running broker can lead partitions, and every partition has a leader and all its running replicas in
@@ -969,7 +1008,7 @@ class Cluster(_Connected):
 
         Parameters
         ----------
-        timeout : float, default 30.0
+        timeout : float, str or timedelta, default 30.0
             In seconds.
 
         Raises
@@ -978,17 +1017,17 @@ class Cluster(_Connected):
             After `timeout`, with the conditions that do not hold.
         """
     def wait_leader(
-        self, topic: str, partition: int = 0, *, not_in: AbstractSet[int] | None = None, timeout: float = 30.0
+        self, topic: TopicName, partition: int = 0, *, not_in: AbstractSet[int] | None = None, timeout: Duration = 30.0
     ) -> int:
         """Wait until a running broker leads a partition, and return the broker's node id.
 
         Parameters
         ----------
-        topic : str
+        topic : str or Topic
         partition : int, default 0
         not_in : set of int, optional
             Node ids that do not count, such as that of the previous leader.
-        timeout : float, default 30.0
+        timeout : float, str or timedelta, default 30.0
             In seconds.
 
         Raises
@@ -1009,13 +1048,13 @@ class Cluster(_Connected):
         ...     print(first != second, cluster.topic("flights").describe().in_sync)
         True True
         """
-    def wait_in_sync(self, topic: str, timeout: float = 30.0) -> None:
+    def wait_in_sync(self, topic: TopicName, timeout: Duration = 30.0) -> None:
         """Wait until every replica of a topic is in sync, including replicas on brokers that are down.
 
         Parameters
         ----------
-        topic : str
-        timeout : float, default 30.0
+        topic : str or Topic
+        timeout : float, str or timedelta, default 30.0
             In seconds.
 
         Raises
@@ -1104,7 +1143,7 @@ class Broker:
         api: str,
         error: str | int,
         times: int | None = None,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         client_id: str | None = None,
     ) -> RequestFault:
         """Refuse requests of one API with an error, to test how clients handle it.
@@ -1121,7 +1160,7 @@ class Broker:
             Kafka's name of the error, or its code.
         times : int, optional
             The number of requests to refuse; by default all.
-        topic : str, optional
+        topic : str or Topic, optional
             Refuse only the part of a request that concerns this topic, and execute the rest. A fetch request concerns a
             topic if its response has data of it.
         client_id : str, optional
@@ -1157,7 +1196,7 @@ class Broker:
         self,
         api: str,
         times: int | None = None,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         client_id: str | None = None,
         *,
         partition: int | None = None,
@@ -1175,7 +1214,7 @@ class Broker:
             Kafka's name of the API: "Produce", "OffsetCommit", ...
         times : int, optional
             The number of requests; by default all.
-        topic : str, optional
+        topic : str or Topic, optional
             Only requests that name this topic. The fault applies to the whole request.
         client_id : str, optional
             Only requests of this client.
@@ -1207,9 +1246,9 @@ class Broker:
     def delay_requests(
         self,
         api: str,
-        seconds: float,
+        seconds: Duration,
         times: int | None = None,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         client_id: str | None = None,
         *,
         partition: int | None = None,
@@ -1222,7 +1261,7 @@ class Broker:
         ----------
         api : str
             Kafka's name of the API: "Produce", "OffsetCommit", ...
-        seconds : float
+        seconds : float, str or timedelta
             The delay of each request, by the system clock.
         times, topic, client_id, partition, min_offset, skip
             Select the requests, as in `hold_requests`.
@@ -1235,7 +1274,7 @@ class Broker:
         self,
         api: str,
         times: int | None = None,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         client_id: str | None = None,
         *,
         partition: int | None = None,
@@ -1259,7 +1298,7 @@ class Broker:
         self,
         api: str,
         times: int | None = None,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         client_id: str | None = None,
         *,
         partition: int | None = None,
@@ -1322,12 +1361,12 @@ class Broker:
         ValueError
             If the release is unknown.
         """
-    def wait_down(self, timeout: float = 30.0) -> None:
+    def wait_down(self, timeout: Duration = 30.0) -> None:
         """Wait until the broker no longer runs, because it was stopped or killed, or has died.
 
         Parameters
         ----------
-        timeout : float, default 30.0
+        timeout : float, str or timedelta, default 30.0
             In seconds.
 
         Raises
@@ -1364,14 +1403,14 @@ class RequestFault:
         RuntimeError
             If the fault was ended, or the broker was restarted since.
         """
-    def wait(self, timeout: float = 30.0) -> None:
+    def wait(self, timeout: Duration = 30.0) -> None:
         """Wait until the fault has affected the requested number of requests.
 
         A request whose response is held or lost has been executed by then.
 
         Parameters
         ----------
-        timeout : float, default 30.0
+        timeout : float, str or timedelta, default 30.0
             In seconds.
 
         Raises
@@ -1500,7 +1539,7 @@ class Network:
         ValueError
             If no broker has an id.
         """
-    def delay(self, seconds: float) -> None:
+    def delay(self, seconds: Duration) -> None:
         """Delay everything that brokers send each other.
 
         Elections of a controller take longer. With more than 100 ms, set `controller.quorum.fetch.timeout.ms` and
@@ -1508,7 +1547,7 @@ class Network:
 
         Parameters
         ----------
-        seconds : float
+        seconds : float, str or timedelta
             0 ends the delay.
         """
     def drop(self, probability: float) -> None:
@@ -1547,7 +1586,7 @@ class Clock:
     @property
     def timestamp(self) -> int:
         """The current time in milliseconds since 1970, the unit of message timestamps."""
-    def advance(self, duration: _Duration) -> None:
+    def advance(self, duration: Duration) -> None:
         """Advance the clock, and wait until everything that became due is done.
 
         Each due task runs once, at the new time, as if the cluster had been suspended meanwhile: no group member has
@@ -1576,9 +1615,9 @@ class Client(_Connected):
         """The addresses of the cluster: `host:port,...`."""
     def snapshot(
         self,
-        path: str | PathLike[str],
+        path: PathName,
         *,
-        topics: list[str] | None = None,
+        topics: Topics | None = None,
         mask: _Mask | None = None,
     ) -> None:
         """Write a snapshot of this cluster, read through the protocol: of any Kafka cluster.
@@ -1592,7 +1631,7 @@ class Client(_Connected):
         ----------
         path : path-like
             A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced.
-        topics : list of str, optional
+        topics : str, Topic or list of those, optional
             The topics to copy; by default all but internal ones.
         mask : list of str or callable, optional
             What replaces personal details on the way. Names are those of fields of JSON values, as in `"card.number"`;
@@ -1700,14 +1739,14 @@ class Producer(_Producers):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def send(
         self,
-        topic: str,
+        topic: TopicName,
         value: _Payload | None = None,
         key: _Payload | None = None,
         partition: int | None = None,
@@ -1722,9 +1761,9 @@ class Producer(_Producers):
         Parameters
         ----------
         topic : str
-        value : bytes, str or dict, optional
-            Bytes, anything with a buffer, `str` (sent as UTF-8), or a dict (sent as JSON). `None` is a tombstone.
-        key : bytes, str or dict, optional
+        value : bytes, str, dict, list, dataclass or pydantic model, optional
+            Anything with a buffer is sent as it is, `str` as UTF-8, and the others as JSON. `None` is a tombstone.
+        key : bytes, str, dict, list, dataclass or pydantic model, optional
             Like `value`.
         partition : int, optional
             By default the key selects the partition, or the producer if there is no key.
@@ -1761,7 +1800,7 @@ class Producer(_Producers):
         """
     def send_table(
         self,
-        topic: str,
+        topic: TopicName,
         data: _Stream | _Array | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
@@ -1847,9 +1886,9 @@ class Producer(_Producers):
         >>> copied.rows
         2
         """
-    def flush(self, timeout: float | None = None) -> None: ...
-    def close(self, timeout: float | None = None) -> None: ...
-    def partitions_for(self, topic: str) -> list[int]: ...
+    def flush(self, timeout: Duration | None = None) -> None: ...
+    def close(self, timeout: Duration | None = None) -> None: ...
+    def partitions_for(self, topic: TopicName) -> list[int]: ...
     def transaction(self) -> Transaction:
         """Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
 
@@ -1912,14 +1951,14 @@ class AsyncProducer(_Producers):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def send(
         self,
-        topic: str,
+        topic: TopicName,
         value: _Payload | None = None,
         key: _Payload | None = None,
         partition: int | None = None,
@@ -1962,7 +2001,7 @@ class AsyncProducer(_Producers):
         """
     def send_table(
         self,
-        topic: str,
+        topic: TopicName,
         data: _Stream | _Array | Sequence[Mapping[str, Any]],
         *,
         key: str | list[str] | None = None,
@@ -1996,9 +2035,9 @@ class AsyncProducer(_Producers):
         >>> asyncio.run(main()).rows
         2
         """
-    def flush(self, timeout: float | None = None) -> _Later[None]: ...
-    def close(self, timeout: float | None = None) -> _Later[None]: ...
-    def partitions_for(self, topic: str) -> _Later[list[int]]: ...
+    def flush(self, timeout: Duration | None = None) -> _Later[None]: ...
+    def close(self, timeout: Duration | None = None) -> _Later[None]: ...
+    def partitions_for(self, topic: TopicName) -> _Later[list[int]]: ...
     def transaction(self) -> AsyncTransaction:
         """Return a transaction, for a `async with` block: committed at its end, aborted if it raises an exception.
 
@@ -2134,7 +2173,7 @@ class Delivery:
     ...     delivery.result(timeout=10).offset
     0
     """
-    def result(self, timeout: float | None = None) -> RecordMetadata:
+    def result(self, timeout: Duration | None = None) -> RecordMetadata:
         """Wait until the record is written, and return its metadata.
 
         Parameters
@@ -2439,7 +2478,7 @@ class _Consumers:
         InvalidRequestError
             If the pattern is invalid, or there is no group for it.
         """
-    def assign(self, partitions: Sequence[_Partition]) -> None:
+    def assign(self, partitions: Partitions) -> None:
         """Read exactly these partitions, without group assignment.
 
         Partitions that are already assigned keep their positions.
@@ -2459,7 +2498,7 @@ class _Consumers:
         """Return the subscribed topics; for a pattern, the topics that match now."""
     def assignment(self) -> list[TopicPartition]:
         """Return the partitions that are assigned now."""
-    def seek(self, partition: _Partition, offset: int) -> None:
+    def seek(self, partition: Partition, offset: int) -> None:
         """Continue from this offset in an assigned partition.
 
         Parameters
@@ -2467,7 +2506,7 @@ class _Consumers:
         partition : TopicPartition
         offset : int
         """
-    def seek_to_beginning(self, partitions: Sequence[_Partition] | None = None) -> None:
+    def seek_to_beginning(self, partitions: Partitions | None = None) -> None:
         """Continue from the first available record.
 
         Parameters
@@ -2475,7 +2514,7 @@ class _Consumers:
         partitions : list of TopicPartition, optional
             By default all assigned partitions.
         """
-    def seek_to_end(self, partitions: Sequence[_Partition] | None = None) -> None:
+    def seek_to_end(self, partitions: Partitions | None = None) -> None:
         """Continue after the last record.
 
         Parameters
@@ -2483,7 +2522,7 @@ class _Consumers:
         partitions : list of TopicPartition, optional
             By default all assigned partitions.
         """
-    def seek_to_timestamp(self, timestamp: _Moment, partitions: Sequence[_Partition] | None = None) -> None:
+    def seek_to_timestamp(self, timestamp: _Moment, partitions: Partitions | None = None) -> None:
         """Continue from the first record at or after a time; from the end if there is none.
 
         Parameters
@@ -2493,14 +2532,14 @@ class _Consumers:
         partitions : list of TopicPartition, optional
             By default all assigned partitions.
         """
-    def pause(self, partitions: Sequence[_Partition]) -> None:
+    def pause(self, partitions: Partitions) -> None:
         """Return no messages of these partitions until they are resumed.
 
         Parameters
         ----------
         partitions : list of TopicPartition
         """
-    def resume(self, partitions: Sequence[_Partition]) -> None:
+    def resume(self, partitions: Partitions) -> None:
         """Return messages of these partitions again.
 
         Parameters
@@ -2516,7 +2555,7 @@ class _Consumers:
         ----------
         partition : TopicPartition
         """
-    def lag(self, partition: _Partition) -> int | None:
+    def lag(self, partition: Partition) -> int | None:
         """Return the number of offsets between the position and the end of a partition, as of the last fetch.
 
         Parameters
@@ -2690,16 +2729,16 @@ class Consumer(_Consumers):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
-        *topics: str,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
+        *topics: Topics,
         group_id: str | None = None,
         stop_at_end: bool = False,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def subscribe(
         self,
-        topics: Sequence[str] | None = None,
+        topics: Topics | None = None,
         *,
         pattern: str | Pattern[str] | None = None,
         on_assign: _Callback | None = None,
@@ -2707,7 +2746,7 @@ class Consumer(_Consumers):
         on_lost: _Callback | None = None,
     ) -> None: ...
     def unsubscribe(self) -> None: ...
-    def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Message]:
+    def poll(self, max_records: int | None = None, timeout: Duration | None = 1.0) -> list[Message]:
         """Return the available messages, or wait if there are none.
 
         Parameters
@@ -2738,8 +2777,8 @@ class Consumer(_Consumers):
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
         retries: int = 5,
-        backoff: float = 1.0,
-        dead_letter: str | None = None,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> Worked:
         """Process the messages in several threads, until the end, `close` or Ctrl-C.
@@ -2796,13 +2835,13 @@ class Consumer(_Consumers):
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
-    def position(self, partition: _Partition) -> int: ...
+    def position(self, partition: Partition) -> int: ...
     def commit(self, offsets: _Offsets | Message | None = None) -> None: ...
-    def committed(self, partitions: Sequence[_Partition] | None = None) -> dict[TopicPartition, CommittedOffset]: ...
-    def beginning_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
-    def end_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
+    def committed(self, partitions: Partitions | None = None) -> dict[TopicPartition, CommittedOffset]: ...
+    def beginning_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
+    def end_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def offsets_for_times(self, timestamps: _Times) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
-    def close(self, timeout: float = 30.0) -> None: ...
+    def close(self, timeout: Duration = 30.0) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> None: ...
 
@@ -2837,16 +2876,16 @@ class AsyncConsumer(_Consumers):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
-        *topics: str,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
+        *topics: Topics,
         group_id: str | None = None,
         stop_at_end: bool = False,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def subscribe(
         self,
-        topics: Sequence[str] | None = None,
+        topics: Topics | None = None,
         *,
         pattern: str | Pattern[str] | None = None,
         on_assign: _AsyncCallback | None = None,
@@ -2854,7 +2893,7 @@ class AsyncConsumer(_Consumers):
         on_lost: _AsyncCallback | None = None,
     ) -> None: ...
     def unsubscribe(self) -> _Later[None]: ...
-    def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> _Later[list[Message]]:
+    def poll(self, max_records: int | None = None, timeout: Duration | None = 1.0) -> _Later[list[Message]]:
         """Return the available messages, or wait if there are none.
 
         Parameters
@@ -2871,8 +2910,8 @@ class AsyncConsumer(_Consumers):
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
         retries: int = 5,
-        backoff: float = 1.0,
-        dead_letter: str | None = None,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> _Later[Worked]:
         """Await `handler` with the messages, several at once, until the end.
@@ -2893,15 +2932,13 @@ class AsyncConsumer(_Consumers):
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
-    def position(self, partition: _Partition) -> _Later[int]: ...
+    def position(self, partition: Partition) -> _Later[int]: ...
     def commit(self, offsets: _Offsets | Message | None = None) -> _Later[None]: ...
-    def committed(
-        self, partitions: Sequence[_Partition] | None = None
-    ) -> _Later[dict[TopicPartition, CommittedOffset]]: ...
-    def beginning_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
-    def end_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
+    def committed(self, partitions: Partitions | None = None) -> _Later[dict[TopicPartition, CommittedOffset]]: ...
+    def beginning_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
+    def end_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
     def offsets_for_times(self, timestamps: _Times) -> _Later[dict[TopicPartition, OffsetAndTimestamp | None]]: ...
-    def close(self, timeout: float = 30.0) -> _Later[None]: ...
+    def close(self, timeout: Duration = 30.0) -> _Later[None]: ...
     def __aenter__(self) -> _Later[Self]: ...
     def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
 
@@ -3016,7 +3053,7 @@ class Topic:
         start: _Position = "earliest",
         end: _Position = "latest",
         *,
-        partitions: Sequence[int] | None = None,
+        partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
         key: _Decoding | Literal["schema"] = "binary",
@@ -3113,7 +3150,7 @@ class Topic:
         self,
         start: _Position = "latest",
         *,
-        partitions: Sequence[int] | None = None,
+        partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         key: _Decoding | Literal["schema"] = "binary",
         value: _Decoding | Literal["json", "schema", "debezium"] = "binary",
@@ -3121,7 +3158,7 @@ class Topic:
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
         batch_rows: int | None = None,
-        max_wait: float | None = None,
+        max_wait: Duration | None = None,
         group_id: str | None = None,
         commit: bool = True,
         headers: bool = True,
@@ -3148,7 +3185,7 @@ class Topic:
             in an empty topic, from the first batch.
         batch_rows : int, default 65536
             A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
-        max_wait : float, default 1.0
+        max_wait : float, str or timedelta, default 1.0
             The longest wait after the first record of a batch, in seconds; 0 returns what is available.
         group_id : str, optional
             Makes the stream a member of this group, which assigns the partitions. It starts at the committed offsets,
@@ -3225,7 +3262,7 @@ class DataDir:
         internal : bool, default False
             Whether to include Kafka's internal topics, which begin with `__`.
         """
-    def topic(self, name: str) -> DataDirTopic:
+    def topic(self, name: TopicName) -> DataDirTopic:
         """Open a topic: this opens its logs, and fixes their end offsets.
 
         Parameters
@@ -3309,7 +3346,7 @@ class DataDirTopic:
         start: _Position = "earliest",
         end: _Position = "latest",
         *,
-        partitions: Sequence[int] | None = None,
+        partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
         key: _Decoding | Literal["schema"] = "binary",
@@ -3411,7 +3448,7 @@ class _Admins:
 
         Parameters
         ----------
-        name, partitions, replication_factor, config, **configs
+        name, partitions, replication_factor, config, exist_ok, **configs
             As in `Cluster.create_topic`.
         """
     def create_topics(self, *args: Any, **kwargs: Any) -> Any:
@@ -3421,7 +3458,7 @@ class _Admins:
         ----------
         topics : dict of str to int
             The number of partitions of each topic, by its name.
-        replication_factor, config, **configs
+        replication_factor, config, exist_ok, **configs
             For all of these topics, as in `Cluster.create_topic`.
         """
     def delete_topic(self, *args: Any, **kwargs: Any) -> Any:
@@ -3436,7 +3473,7 @@ class _Admins:
 
         Parameters
         ----------
-        names : list of str
+        names : str or list of str
         """
     def list_topics(self, *args: Any, **kwargs: Any) -> Any:
         """List the names of all topics, in order.
@@ -3451,7 +3488,7 @@ class _Admins:
 
         Parameters
         ----------
-        names : list of str, optional
+        names : str or list of str, optional
             By default all topics except Kafka's internal topics.
 
         Returns
@@ -3463,7 +3500,7 @@ class _Admins:
 
         Parameters
         ----------
-        topic : str
+        topic : str or Topic
         total : int
             The new number of partitions.
 
@@ -3520,7 +3557,7 @@ class _Admins:
 
         Parameters
         ----------
-        groups : list of str
+        groups : str or list of str
 
         Returns
         -------
@@ -3576,7 +3613,7 @@ class _Admins:
 
         Parameters
         ----------
-        groups : list of str
+        groups : str or list of str
 
         Raises
         ------
@@ -3637,7 +3674,7 @@ class _Admins:
 
         Parameters
         ----------
-        names : list of str, optional
+        names : str or list of str, optional
             By default all.
 
         Returns
@@ -3687,7 +3724,7 @@ class _Admins:
 
         Parameters
         ----------
-        names : list of str
+        names : str or list of str
 
         Raises
         ------
@@ -3913,9 +3950,9 @@ class _Admins:
         ----------
         dry_run : bool, default False
             Whether to return the plan, and change nothing.
-        throttle : int, optional
+        throttle : int or str, optional
             The limit for moves at each broker, in bytes per second. It is removed at the end.
-        timeout : float, optional
+        timeout : float, str or timedelta, optional
             In seconds; by default there is no limit.
         progress : callable, optional
             Gets a `MoveProgress` whenever that changes, on another thread. An exception interrupts the call.
@@ -4149,35 +4186,39 @@ class Admin(_Admins):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def create_topic(
         self,
-        name: str,
+        name: TopicName,
         partitions: int = 1,
         replication_factor: int | None = None,
-        config: _Configs | None = None,
+        config: Settings | None = None,
+        *,
+        exist_ok: bool = False,
         **configs: _Config,
     ) -> Topic: ...
     def create_topics(
         self,
         topics: dict[str, int],
         replication_factor: int | None = None,
-        config: _Configs | None = None,
+        config: Settings | None = None,
+        *,
+        exist_ok: bool = False,
         **configs: _Config,
     ) -> list[Topic]: ...
-    def delete_topic(self, name: str) -> None: ...
-    def delete_topics(self, names: Sequence[str]) -> None: ...
+    def delete_topic(self, name: TopicName) -> None: ...
+    def delete_topics(self, names: Topics) -> None: ...
     def list_topics(self, internal: bool = False) -> list[str]: ...
-    def describe_topics(self, names: Sequence[str] | None = None) -> list[TopicDescription]: ...
-    def create_partitions(self, topic: str, total: int) -> None: ...
+    def describe_topics(self, names: Topics | None = None) -> list[TopicDescription]: ...
+    def create_partitions(self, topic: TopicName, total: int) -> None: ...
     def describe_configs(
         self,
         *,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
@@ -4186,22 +4227,22 @@ class Admin(_Admins):
     def alter_configs(
         self,
         *,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
-        set: _Configs | None = None,
-        delete: Sequence[str] | None = None,
-        append: _Configs | None = None,
-        subtract: _Configs | None = None,
+        set: Configs | None = None,
+        delete: Names | None = None,
+        append: Configs | None = None,
+        subtract: Configs | None = None,
         validate_only: bool = False,
         group: str | None = None,
     ) -> None: ...
     def list_groups(self) -> list[GroupListing]: ...
-    def describe_groups(self, groups: Sequence[str]) -> list[GroupDescription]: ...
-    def list_transactions(self, states: Sequence[str] | None = None) -> list[TransactionListing]: ...
-    def describe_transactions(self, ids: Sequence[str]) -> list[TransactionDescription]: ...
+    def describe_groups(self, groups: Names) -> list[GroupDescription]: ...
+    def list_transactions(self, states: Names | None = None) -> list[TransactionListing]: ...
+    def describe_transactions(self, ids: Names) -> list[TransactionDescription]: ...
     def abort_transaction(self, id: str) -> bool: ...
-    def delete_groups(self, groups: Sequence[str]) -> None: ...
+    def delete_groups(self, groups: Names) -> None: ...
     def create_acls(self, acls: Sequence[Acl]) -> None: ...
     def describe_acls(
         self,
@@ -4225,16 +4266,16 @@ class Admin(_Admins):
         host: str | None = None,
         permission: str | None = None,
     ) -> list[Acl]: ...
-    def describe_users(self, names: Sequence[str] | None = None) -> list[User]: ...
+    def describe_users(self, names: Names | None = None) -> list[User]: ...
     def set_password(
         self,
         user: str,
         password: str,
         *,
-        mechanisms: Sequence[str] | None = None,
+        mechanisms: Names | None = None,
         iterations: int | None = None,
     ) -> None: ...
-    def delete_users(self, names: Sequence[str]) -> None: ...
+    def delete_users(self, names: Names) -> None: ...
     def describe_quotas(
         self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None
     ) -> list[Quota]: ...
@@ -4244,29 +4285,29 @@ class Admin(_Admins):
         user: str | None = None,
         client_id: str | None = None,
         ip: str | None = None,
-        set: Mapping[str, float] | None = None,
-        delete: Sequence[str] | None = None,
+        set: Configs | None = None,
+        delete: Names | None = None,
         validate_only: bool = False,
     ) -> None: ...
     def create_delegation_token(
         self,
-        renewers: Sequence[str] | None = None,
+        renewers: Names | None = None,
         *,
         owner: str | None = None,
-        max_lifetime: _Duration | None = None,
+        max_lifetime: Duration | None = None,
     ) -> DelegationToken: ...
-    def renew_delegation_token(self, token: DelegationToken | str, period: _Duration | None = None) -> _datetime: ...
-    def expire_delegation_token(self, token: DelegationToken | str, after: _Duration | None = None) -> _datetime: ...
-    def describe_delegation_tokens(self, owners: Sequence[str] | None = None) -> list[DelegationToken]: ...
+    def renew_delegation_token(self, token: DelegationToken | str, period: Duration | None = None) -> _datetime: ...
+    def expire_delegation_token(self, token: DelegationToken | str, after: Duration | None = None) -> _datetime: ...
+    def describe_delegation_tokens(self, owners: Names | None = None) -> list[DelegationToken]: ...
     def list_offsets(
-        self, group: str, partitions: Sequence[_Partition] | None = None
+        self, group: str, partitions: Partitions | None = None
     ) -> dict[TopicPartition, CommittedOffset]: ...
     def alter_offsets(self, group: str, offsets: _Offsets) -> None: ...
-    def delete_offsets(self, group: str, partitions: Sequence[_Partition]) -> None: ...
-    def earliest_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
-    def latest_offsets(self, partitions: Sequence[_Partition]) -> dict[TopicPartition, int]: ...
+    def delete_offsets(self, group: str, partitions: Partitions) -> None: ...
+    def earliest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
+    def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def count_jobs(self, group: str) -> dict[TopicPartition, JobCounts]: ...
-    def redrive(self, group: str, dead_letter: str) -> Redriven: ...
+    def redrive(self, group: str, dead_letter: TopicName) -> Redriven: ...
     def count_records(self, ranges: _Ranges) -> dict[TopicPartition, int]: ...
     def offsets_for_times(self, timestamps: _Times) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
     def delete_records(
@@ -4276,18 +4317,18 @@ class Admin(_Admins):
         self,
         *,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def drain(
         self,
-        brokers: int | Sequence[int],
+        brokers: Numbers,
         *,
         keep_vote: bool = False,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def reassign(
@@ -4295,8 +4336,8 @@ class Admin(_Admins):
         targets: dict[TopicPartition, list[int]] | dict[tuple[str, int], list[int]],
         *,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> MovePlan: ...
     def alter_partition_reassignments(
@@ -4305,8 +4346,8 @@ class Admin(_Admins):
     def list_partition_reassignments(self) -> dict[TopicPartition, Reassignment]: ...
     def unregister(self, node: int) -> None: ...
     def describe_cluster(self) -> ClusterDescription: ...
-    def describe_log_dirs(self, brokers: Sequence[int] | None = None) -> list[LogDir]: ...
-    def doctor(self, topic: str | None = None, group: str | None = None) -> Diagnosis: ...
+    def describe_log_dirs(self, brokers: Numbers | None = None) -> list[LogDir]: ...
+    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> Diagnosis: ...
 
 @final
 class AsyncAdmin(_Admins):
@@ -4335,35 +4376,39 @@ class AsyncAdmin(_Admins):
     """
     def __new__(
         cls,
-        bootstrap_servers: str | Sequence[str] | None = None,
+        bootstrap_servers: str | Sequence[str] | Configs | None = None,
         *,
-        config: _Settings | None = None,
+        config: Settings | None = None,
         **configs: _Config,
     ) -> Self: ...
     def create_topic(
         self,
-        name: str,
+        name: TopicName,
         partitions: int = 1,
         replication_factor: int | None = None,
-        config: _Configs | None = None,
+        config: Settings | None = None,
+        *,
+        exist_ok: bool = False,
         **configs: _Config,
     ) -> _Later[Topic]: ...
     def create_topics(
         self,
         topics: dict[str, int],
         replication_factor: int | None = None,
-        config: _Configs | None = None,
+        config: Settings | None = None,
+        *,
+        exist_ok: bool = False,
         **configs: _Config,
     ) -> _Later[list[Topic]]: ...
-    def delete_topic(self, name: str) -> _Later[None]: ...
-    def delete_topics(self, names: Sequence[str]) -> _Later[None]: ...
+    def delete_topic(self, name: TopicName) -> _Later[None]: ...
+    def delete_topics(self, names: Topics) -> _Later[None]: ...
     def list_topics(self, internal: bool = False) -> _Later[list[str]]: ...
-    def describe_topics(self, names: Sequence[str] | None = None) -> _Later[list[TopicDescription]]: ...
-    def create_partitions(self, topic: str, total: int) -> _Later[None]: ...
+    def describe_topics(self, names: Topics | None = None) -> _Later[list[TopicDescription]]: ...
+    def create_partitions(self, topic: TopicName, total: int) -> _Later[None]: ...
     def describe_configs(
         self,
         *,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
@@ -4372,22 +4417,22 @@ class AsyncAdmin(_Admins):
     def alter_configs(
         self,
         *,
-        topic: str | None = None,
+        topic: TopicName | None = None,
         broker: int | None = None,
         all_brokers: bool = False,
-        set: _Configs | None = None,
-        delete: Sequence[str] | None = None,
-        append: _Configs | None = None,
-        subtract: _Configs | None = None,
+        set: Configs | None = None,
+        delete: Names | None = None,
+        append: Configs | None = None,
+        subtract: Configs | None = None,
         validate_only: bool = False,
         group: str | None = None,
     ) -> _Later[None]: ...
     def list_groups(self) -> _Later[list[GroupListing]]: ...
-    def describe_groups(self, groups: Sequence[str]) -> _Later[list[GroupDescription]]: ...
-    def list_transactions(self, states: Sequence[str] | None = None) -> _Later[list[TransactionListing]]: ...
-    def describe_transactions(self, ids: Sequence[str]) -> _Later[list[TransactionDescription]]: ...
+    def describe_groups(self, groups: Names) -> _Later[list[GroupDescription]]: ...
+    def list_transactions(self, states: Names | None = None) -> _Later[list[TransactionListing]]: ...
+    def describe_transactions(self, ids: Names) -> _Later[list[TransactionDescription]]: ...
     def abort_transaction(self, id: str) -> _Later[bool]: ...
-    def delete_groups(self, groups: Sequence[str]) -> _Later[None]: ...
+    def delete_groups(self, groups: Names) -> _Later[None]: ...
     def create_acls(self, acls: Sequence[Acl]) -> _Later[None]: ...
     def describe_acls(
         self,
@@ -4411,16 +4456,16 @@ class AsyncAdmin(_Admins):
         host: str | None = None,
         permission: str | None = None,
     ) -> _Later[list[Acl]]: ...
-    def describe_users(self, names: Sequence[str] | None = None) -> _Later[list[User]]: ...
+    def describe_users(self, names: Names | None = None) -> _Later[list[User]]: ...
     def set_password(
         self,
         user: str,
         password: str,
         *,
-        mechanisms: Sequence[str] | None = None,
+        mechanisms: Names | None = None,
         iterations: int | None = None,
     ) -> _Later[None]: ...
-    def delete_users(self, names: Sequence[str]) -> _Later[None]: ...
+    def delete_users(self, names: Names) -> _Later[None]: ...
     def describe_quotas(
         self, *, user: str | None = None, client_id: str | None = None, ip: str | None = None
     ) -> _Later[list[Quota]]: ...
@@ -4430,33 +4475,33 @@ class AsyncAdmin(_Admins):
         user: str | None = None,
         client_id: str | None = None,
         ip: str | None = None,
-        set: Mapping[str, float] | None = None,
-        delete: Sequence[str] | None = None,
+        set: Configs | None = None,
+        delete: Names | None = None,
         validate_only: bool = False,
     ) -> _Later[None]: ...
     def create_delegation_token(
         self,
-        renewers: Sequence[str] | None = None,
+        renewers: Names | None = None,
         *,
         owner: str | None = None,
-        max_lifetime: _Duration | None = None,
+        max_lifetime: Duration | None = None,
     ) -> _Later[DelegationToken]: ...
     def renew_delegation_token(
-        self, token: DelegationToken | str, period: _Duration | None = None
+        self, token: DelegationToken | str, period: Duration | None = None
     ) -> _Later[_datetime]: ...
     def expire_delegation_token(
-        self, token: DelegationToken | str, after: _Duration | None = None
+        self, token: DelegationToken | str, after: Duration | None = None
     ) -> _Later[_datetime]: ...
-    def describe_delegation_tokens(self, owners: Sequence[str] | None = None) -> _Later[list[DelegationToken]]: ...
+    def describe_delegation_tokens(self, owners: Names | None = None) -> _Later[list[DelegationToken]]: ...
     def list_offsets(
-        self, group: str, partitions: Sequence[_Partition] | None = None
+        self, group: str, partitions: Partitions | None = None
     ) -> _Later[dict[TopicPartition, CommittedOffset]]: ...
     def alter_offsets(self, group: str, offsets: _Offsets) -> _Later[None]: ...
-    def delete_offsets(self, group: str, partitions: Sequence[_Partition]) -> _Later[None]: ...
-    def earliest_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
-    def latest_offsets(self, partitions: Sequence[_Partition]) -> _Later[dict[TopicPartition, int]]: ...
+    def delete_offsets(self, group: str, partitions: Partitions) -> _Later[None]: ...
+    def earliest_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
+    def latest_offsets(self, partitions: Partitions) -> _Later[dict[TopicPartition, int]]: ...
     def count_jobs(self, group: str) -> _Later[dict[TopicPartition, JobCounts]]: ...
-    def redrive(self, group: str, dead_letter: str) -> _Later[Redriven]: ...
+    def redrive(self, group: str, dead_letter: TopicName) -> _Later[Redriven]: ...
     def count_records(self, ranges: _Ranges) -> _Later[dict[TopicPartition, int]]: ...
     def offsets_for_times(self, timestamps: _Times) -> _Later[dict[TopicPartition, OffsetAndTimestamp | None]]: ...
     def delete_records(
@@ -4466,18 +4511,18 @@ class AsyncAdmin(_Admins):
         self,
         *,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> _Later[MovePlan]: ...
     def drain(
         self,
-        brokers: int | Sequence[int],
+        brokers: Numbers,
         *,
         keep_vote: bool = False,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> _Later[MovePlan]: ...
     def reassign(
@@ -4485,8 +4530,8 @@ class AsyncAdmin(_Admins):
         targets: dict[TopicPartition, list[int]] | dict[tuple[str, int], list[int]],
         *,
         dry_run: bool = False,
-        throttle: int | None = None,
-        timeout: float | None = None,
+        throttle: Size | None = None,
+        timeout: Duration | None = None,
         progress: Callable[[MoveProgress], object] | None = None,
     ) -> _Later[MovePlan]: ...
     def alter_partition_reassignments(
@@ -4495,8 +4540,8 @@ class AsyncAdmin(_Admins):
     def list_partition_reassignments(self) -> _Later[dict[TopicPartition, Reassignment]]: ...
     def unregister(self, node: int) -> _Later[None]: ...
     def describe_cluster(self) -> _Later[ClusterDescription]: ...
-    def describe_log_dirs(self, brokers: Sequence[int] | None = None) -> _Later[list[LogDir]]: ...
-    def doctor(self, topic: str | None = None, group: str | None = None) -> _Later[Diagnosis]: ...
+    def describe_log_dirs(self, brokers: Numbers | None = None) -> _Later[list[LogDir]]: ...
+    def doctor(self, topic: TopicName | None = None, group: str | None = None) -> _Later[Diagnosis]: ...
     def __aenter__(self) -> _Later[Self]: ...
     def __aexit__(self, *_exception: type[BaseException] | BaseException | TracebackType | None) -> _Later[None]: ...
 
@@ -4654,9 +4699,9 @@ class NativeQueue:
         """Whether the queue was stopped or closed."""
     def stop(self) -> None:
         """Return no more jobs. Those in work can still be accepted."""
-    def next(self, timeout: float | None) -> Job | None:
+    def next(self, timeout: Duration | None) -> Job | None:
         """Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none."""
-    def next_later(self, timeout: float | None) -> _Later[Job | None]:
+    def next_later(self, timeout: Duration | None) -> _Later[Job | None]:
         """Like `next`, for asyncio."""
     def begin_run(self, has_dead_letters: bool) -> None:
         """Note that `run` begins. The queue is closed when it ends."""

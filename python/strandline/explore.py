@@ -13,8 +13,9 @@ import threading
 import warnings
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Literal
 
+from strandline._arguments import Duration, Names, PathName, Paths, Settings, Topics, convert
 from strandline._explore import comparison, offsets
 from strandline._explore.explorer import Explorer, Options, unfinished
 from strandline._explore.judge import EXPECTATIONS
@@ -27,7 +28,7 @@ from strandline._explore.trial import Trial
 from strandline._strandline import Cluster
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from strandline._explore.judge import Expectation
     from strandline._explore.launcher import Program
@@ -53,8 +54,8 @@ def explore(
     find_all: bool = False,
     allow_stuck: bool = False,
     workers: int | None = None,
-    timeout: float = 15.0,
-    trace: Sequence[str | os.PathLike[str]] = (),
+    timeout: Duration = 15.0,
+    trace: Paths = (),
     cluster: Cluster | None = None,
 ) -> Report:
     """Run a program with a fault at each point where it can be interrupted, and report lost and doubled work.
@@ -96,7 +97,7 @@ def explore(
         List stuck runs in the report, but not as findings.
     workers : int, optional
         How many runs go side by side. By default two for each core, from 4 to 8, and one if there is a `reset`.
-    timeout : float, default 15.0
+    timeout : float, str or timedelta, default 15.0
         A run is stuck after this many seconds without progress, or after ten times as long in all.
     trace : list of path-like, optional
         Files and folders of installed packages whose lines are points too. Those of all other files are.
@@ -122,9 +123,10 @@ def explore(
         raise ValueError(f"kinds is {kinds!r}: it must be a list of some of {', '.join(KINDS)}")
     if workers is None:
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
+    timeout, trace = convert.seconds("timeout", timeout), convert.paths("trace", trace)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
     _check_plain(seed=seed, outcome=outcome, done=done, reset=reset)
-    if isinstance(trace, str) or not all(map(os.path.exists, trace)):
+    if not all(map(os.path.exists, trace)):
         raise ValueError(f"trace is {trace!r}: it must be a list of files and folders that exist")
     only = None if schedule is None else parse(schedule)
     if only and not callable(program) and any(fault.kind in AT_LINES for fault in only):
@@ -143,18 +145,18 @@ def explore(
 
 
 def replay(
-    snapshot: str | os.PathLike[str] | Cluster,
+    snapshot: PathName | Cluster,
     old: Program,
     new: Program,
     *,
-    ignore: Sequence[str] = (),
+    ignore: Names = (),
     by: Literal["key", "offset"] = "key",
-    topics: Sequence[str] | None = None,
+    topics: Topics | None = None,
     rewind: bool = True,
     done: Callable[[Run], object] | None = None,
     reset: Callable[[Run], object] | None = None,
-    timeout: float = 15.0,
-    config: Mapping[str, Any] | None = None,
+    timeout: Duration = 15.0,
+    config: Settings | None = None,
 ) -> Differences:
     """Run two versions of a program on forks of a snapshot, and return what they wrote differently.
 
@@ -164,18 +166,18 @@ def replay(
         A snapshot, or a cluster with one broker, which is not changed.
     old, new : callable or list of str
         The programs, as in `explore`. They run one after the other.
-    ignore : list of str, optional
+    ignore : str or list of str, optional
         Headers and fields of JSON values that do not count, as in `Cluster.diff`. Timestamps and offsets never count.
     by : {"key", "offset"}, default "key"
         Match the records of each key in their order, or those of each partition. If the records of a key, or those
         without one, are in several partitions, "key" matches them in any order.
-    topics : list of str, optional
+    topics : str, Topic or list of those, optional
         The topics to compare; by default those that either version wrote to.
     rewind : bool, default True
         First set all groups back to the earliest records. Otherwise they go on at their committed offsets.
     done, reset : callable, optional
         As in `explore`.
-    timeout : float, default 15.0
+    timeout : float, str or timedelta, default 15.0
         How many seconds a program may make no progress.
     config : dict, optional
         The broker's keys for the cluster that starts from a snapshot.
@@ -192,9 +194,9 @@ def replay(
     ValueError
         If one of `topics` does not exist, or neither version writes to any of them.
     """
+    timeout, ignored = convert.seconds("timeout", timeout), convert.names("ignore", ignore or ())
+    wanted = None if topics is None else convert.topics("topics", topics)
     _check_positive(timeout=timeout)
-    if isinstance(ignore, str) or isinstance(topics, str):
-        raise TypeError("ignore and topics must be lists of names, not a str")
     if by not in ("key", "offset"):
         raise ValueError(f'by is {by!r}: it must be "key" or "offset"')
     _check_plain(done=done, reset=reset)
@@ -205,7 +207,7 @@ def replay(
         if isinstance(snapshot, Cluster):
             recorded = stack.enter_context(_fork(snapshot))
         else:
-            recorded = Cluster(from_snapshot=snapshot, schema_registry=True, config=dict(config or {}))
+            recorded = Cluster(from_snapshot=convert.path("snapshot", snapshot), schema_registry=True, config=config)
             stack.enter_context(recorded)
         if rewind:
             offsets.rewind(recorded.admin())
@@ -229,8 +231,8 @@ def replay(
                 "the snapshot must have records that their groups have left to read"
             )
         existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
-        compared = comparison.chosen(topics, written, existing)
-        return comparison.differences(forks["new"], forks["old"], compared, ignore, by, recorded)
+        compared = comparison.chosen(wanted, written, existing)
+        return comparison.differences(forks["new"], forks["old"], compared, ignored, by, recorded)
 
 
 def _check_positive(**values: float) -> None:

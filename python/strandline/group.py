@@ -20,6 +20,7 @@ from strandline.errors import GroupIdNotFoundError, KafkaError, UnsupportedVersi
 if TYPE_CHECKING:
     from typing_extensions import disjoint_base
 
+    from strandline._arguments import TopicName
     from strandline._strandline import Admin
     from strandline.types import GroupDescription, JobCounts, Redriven, TopicPartition
 else:
@@ -114,7 +115,7 @@ class Group:
         """
         return self._admin.count_jobs(self._group_id)
 
-    def redrive(self, dead_letter: str) -> Redriven:
+    def redrive(self, dead_letter: TopicName) -> Redriven:
         """Send its letters in the topic `dead_letter` back to where they came from: see `Admin.redrive`."""
         return self._admin.redrive(self._group_id, dead_letter)
 

@@ -22,14 +22,16 @@ from contextlib import closing
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
+from strandline._arguments import convert
 from strandline._optional import needs
 from strandline._pipelines.live import LivePipeline, stop_earlier
 from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, millis, scan_options
+from strandline._strandline import DataDirTopic, Topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from datetime import timedelta
 
+    from strandline._arguments import Duration, Size, TopicName
     from strandline._strandline import Client, Cluster
 
     _Frame = Literal["polars", "pandas", "pyarrow"]
@@ -38,38 +40,39 @@ __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows"
 
 
 def rows(
-    topic: str,
+    topic: TopicName,
     *,
     time: str = "timestamp",
-    before: str | timedelta = "0s",
-    after: str | timedelta = "0s",
+    before: Duration = "0s",
+    after: Duration = "0s",
     **options: Any,
 ) -> Rows:
     """Describe an input of a pipeline whose records are events.
 
     Parameters
     ----------
-    topic : str
-        The name of the topic.
+    topic : str or Topic
+        The topic to read.
     time : str, default "timestamp"
         The column with each row's time: a timestamp, a date, ISO 8601 or milliseconds since 1970. By default the
         record's timestamp.
-    before, after : str or timedelta
+    before, after : float, str or timedelta
         Margins: each call also gets the rows of this long before and after its windows.
     **options
         `partitions`, `columns`, `key`, `value` ("json" by default), `schema` and `errors`, as in `Topic.scan`. With
         ``errors="reject"`` a record that cannot be decoded is a rejected row.
     """
+    topic = convert.topic("topic", topic)
     return Rows(topic, time, millis("before", before), millis("after", after), scan_options(options))
 
 
-def table(topic: str, *, key: str = "key", key_format: str = "binary", **options: Any) -> Table:
+def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **options: Any) -> Table:
     """Describe an input of a pipeline that has the last row of each key of a topic. A tombstone removes its key.
 
     Parameters
     ----------
-    topic : str
-        The name of the topic.
+    topic : str or Topic
+        The topic to read.
     key : str, default "key"
         The column with the key. If the values have no such field, it is the record's key as text. The column `key`
         itself is the record's key in its `key_format`, as in `rows`.
@@ -79,6 +82,7 @@ def table(topic: str, *, key: str = "key", key_format: str = "binary", **options
         As in `rows`, without ``errors="reject"``. A topic without records, such as the pipeline's own output,
         needs a `schema`.
     """
+    topic = convert.topic("topic", topic)
     if options.get("errors") in ("reject", "column"):
         sentence = f'errors of table {topic} is {options["errors"]!r}: it must be "raise" or "null"'
         raise ValueError(sentence)
@@ -103,25 +107,25 @@ class Pipeline:
         pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
         `window_end` of all windows of the call, also of empty ones.
     inputs : dict of str to rows or table
-        A text stands for `rows` of that topic.
+        A name or a `Topic` means `rows` of that topic.
     output : str, optional
         The topic for the results. It is created if it does not exist.
     key : str or list of str, optional
         The columns that become the records' key, as in `Producer.send_table`; a dict has them by topic. They stay in
         the value.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
-    window : str or timedelta, optional
+    window : float, str or timedelta, optional
         The length of tumbling windows. Without one, each call gets the rows that are new.
-    lateness : str or timedelta, default "0s"
+    lateness : float, str or timedelta, default "0s"
         How far rows of one partition may be out of order.
-    idle : str, timedelta or None, default "30s"
+    idle : float, str, timedelta or None, default "30s"
         After how long a partition without new records stops keeping windows open.
     start : position, default "earliest"
         Where a pipeline without a state begins, as in `Topic.scan`: records before it are skipped, also if they arrive
         later. If it is a time, and the inputs' times are the records' timestamps, the whole window of that time counts.
     batch_rows : int, default 250000
         The most offsets that one step reads.
-    memory : int, default 2 GiB
+    memory : int or str, default "2GiB"
         The most bytes for the rows of open windows.
     """
 
@@ -131,22 +135,22 @@ class Pipeline:
         name: str,
         query: str | Callable[..., Any],
         *,
-        inputs: Mapping[str, Rows | Table | str],
-        output: str | None = None,
+        inputs: Mapping[str, Rows | Table | TopicName],
+        output: TopicName | None = None,
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
-        window: str | timedelta | None = None,
-        lateness: str | timedelta = "0s",
-        idle: str | timedelta | None = "30s",
+        window: Duration | None = None,
+        lateness: Duration = "0s",
+        idle: Duration | None = "30s",
         start: Any = "earliest",
         batch_rows: int = 250_000,
-        memory: int = 2 << 30,
+        memory: Size = 2 << 30,
     ) -> None:
         """Check the arguments; sends no request."""
         needs("pyarrow", "a pipeline")
         from strandline._pipelines.query import Query
 
-        given = {name: rows(it) if isinstance(it, str) else it for name, it in inputs.items()}
+        given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
         if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table)]:
             sentence = f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...)"
             raise TypeError(sentence)
@@ -155,7 +159,7 @@ class Pipeline:
             query=query,
             rows={name: it for name, it in given.items() if isinstance(it, Rows)},
             tables={name: it for name, it in given.items() if isinstance(it, Table)},
-            output=output,
+            output=None if output is None else convert.topic("output", output),
             key=key,
             value_format=value_format,
             window=None if window is None else millis("window", window, is_exact=True),
@@ -163,7 +167,7 @@ class Pipeline:
             idle=None if idle is None else millis("idle", idle),
             start=start,
             batch_rows=int(batch_rows),
-            memory=int(memory),
+            memory=convert.size("memory", memory),
         )
         self._given_client = client
         # Each run has its own, because a connection of DuckDB is for one thread.

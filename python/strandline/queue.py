@@ -18,6 +18,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from strandline._arguments import Duration, TopicName, convert
 from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class Queue(_Base):
         """Return an iterator that waits for jobs."""
         return self._native.jobs()
 
-    def next(self, timeout: float | None = None) -> Job | None:
+    def next(self, timeout: Duration | None = None) -> Job | None:
         """Wait for the next job, which you accept, release or reject. If you drop it without that, it is released.
 
         Parameters
@@ -143,8 +144,8 @@ class Queue(_Base):
         *,
         workers: int = 1,
         retries: int = 5,
-        backoff: float = 1.0,
-        dead_letter: str | None = None,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> Worked:
         """Call `handler` with each job, in several threads, until Ctrl-C or `stop`. Then the queue is closed.
@@ -194,7 +195,8 @@ class Queue(_Base):
         Worked(done=2, failed=1)
         (b'grace', b"ValueError('no address')")
         """
-        runner = self._begin(handler, workers, retries, backoff, is_async=False)
+        dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
+        runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     def close(self) -> None:
@@ -249,7 +251,7 @@ class AsyncQueue(_Base):
         """Return an iterator that waits for jobs."""
         return self._native.jobs_later()
 
-    async def next(self, timeout: float | None = None) -> Job | None:
+    async def next(self, timeout: Duration | None = None) -> Job | None:
         """Wait for the next job: see `Queue.next`."""
         return await self._native.next_later(timeout)
 
@@ -259,8 +261,8 @@ class AsyncQueue(_Base):
         *,
         workers: int = 1,
         retries: int = 5,
-        backoff: float = 1.0,
-        dead_letter: str | None = None,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
         progress: Progress = False,
     ) -> Worked:
         """Await `handler` with each job, several at once, until `stop`. Then the queue is closed.
@@ -282,7 +284,8 @@ class AsyncQueue(_Base):
         Worked
             As in `Queue.run`.
         """
-        runner = self._begin(handler, workers, retries, backoff, is_async=True)
+        dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
+        runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )

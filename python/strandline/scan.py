@@ -26,7 +26,6 @@ from strandline.errors import KafkaError
 
 if TYPE_CHECKING:
     import datetime
-    import os
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     import dask.dataframe
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
     import pyarrow.dataset
     from typing_extensions import Self
 
+    from strandline._arguments import PathName
     from strandline._strandline import NativeScan
 
 __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
@@ -306,7 +306,7 @@ class Scan:
         """
         return self._native.count()
 
-    def write_parquet(self, where: str | os.PathLike[str], *, progress: Progress = False, **options: Any) -> int:
+    def write_parquet(self, where: PathName, *, progress: Progress = False, **options: Any) -> int:
         """Write the scan to a Parquet file, batch by batch, and return the number of rows.
 
         The file appears only when it is complete: if this fails, an existing file is unchanged.

@@ -19,12 +19,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from strandline._arguments import Duration, Numbers, convert
 from strandline._optional import needs
 from strandline._strandline import NativeStream
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from types import TracebackType
 
     import pyarrow
@@ -93,12 +94,12 @@ class Stream:
         """Return the assigned partitions; an empty list while another thread reads the stream."""
         return self._native.assignment() or []
 
-    def poll(self, timeout: float | None = 1.0) -> pyarrow.RecordBatch | None:
+    def poll(self, timeout: Duration | None = 1.0) -> pyarrow.RecordBatch | None:
         """Return the next batch of records, or after `timeout` the records that have arrived.
 
         Parameters
         ----------
-        timeout : float or None, default 1.0
+        timeout : float, str, timedelta or None, default 1.0
             In seconds; `None` waits without limit.
 
         Returns
@@ -106,7 +107,7 @@ class Stream:
         pyarrow.RecordBatch or None
             `None` if no record arrived.
         """
-        found = _next([self], timeout)
+        found = _next([self], None if timeout is None else convert.seconds("timeout", timeout))
         return None if found is None else found[1]
 
     def end_offsets(self) -> dict[int, int]:
@@ -128,27 +129,32 @@ class Stream:
         """
         self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
 
-    def pause(self, partitions: Iterable[int] | None = None) -> None:
+    def pause(self, partitions: Numbers | None = None) -> None:
         """Return no rows of these partitions until they are resumed.
 
         Parameters
         ----------
-        partitions : list of int, optional
+        partitions : int or list of int, optional
             By default all that are assigned.
         """
         self._native.set_paused(
-            [it.partition for it in self.assignment()] if partitions is None else [*partitions], True
+            [it.partition for it in self.assignment()]
+            if partitions is None
+            else convert.numbers("partitions", partitions),
+            True,
         )
 
-    def resume(self, partitions: Iterable[int] | None = None) -> None:
+    def resume(self, partitions: Numbers | None = None) -> None:
         """Return rows of these partitions again.
 
         Parameters
         ----------
-        partitions : list of int, optional
+        partitions : int or list of int, optional
             By default all that are paused.
         """
-        self._native.set_paused(self.paused() if partitions is None else [*partitions], False)
+        self._native.set_paused(
+            self.paused() if partitions is None else convert.numbers("partitions", partitions), False
+        )
 
     def paused(self) -> list[int]:
         """Return the paused partitions."""

@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
+from strandline._arguments import Duration, convert
 from strandline._strandline import Cluster, Message, Topic
 from strandline._system import locked
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
@@ -279,7 +280,7 @@ class KafkaTopic(str):
         """The `Topic` object: its partitions, offsets and configs, and `scan()`."""
         return self.cluster.topic(self.name)
 
-    def messages(self, count: int | None = None, timeout: float = 10.0) -> list[Message]:
+    def messages(self, count: int | None = None, timeout: Duration = 10.0) -> list[Message]:
         """Read all records of the topic, in the order of its partitions and offsets.
 
         Like a consumer by default, this includes the records of aborted transactions. A scan leaves them out.
@@ -288,7 +289,7 @@ class KafkaTopic(str):
         ----------
         count : int, optional
             First wait until the topic has at least this many records. By default it does not wait.
-        timeout : float, default 10.0
+        timeout : float, str or timedelta, default 10.0
             How long to wait for them, in seconds.
 
         Raises
@@ -297,7 +298,8 @@ class KafkaTopic(str):
             If there are fewer records after `timeout`; it shows those that have arrived.
         """
         __tracebackhide__ = True
-        wanted, until = operator.index(count or 0), time.monotonic() + float(timeout)
+        timeout = convert.seconds("timeout", timeout)
+        wanted, until = operator.index(count or 0), time.monotonic() + timeout
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
         if not any(broker.state == "running" for broker in self.cluster.brokers):

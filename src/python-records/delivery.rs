@@ -8,7 +8,7 @@ use pyo3::types::PyType;
 use strandline_client::producer::{Delivered, Delivery as Sent};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::{Home, arg, convert, errors};
 
 /// The topic, partition, offset and timestamp of a record that was sent.
 ///
@@ -139,7 +139,11 @@ impl Delivery {
     /// KafkaError
     ///     If the record was not written: the broker's error.
     #[pyo3(signature = (timeout=None))]
-    fn result(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<RecordMetadata>> {
+    fn result(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Py<RecordMetadata>> {
         let sent = match &self.0 {
             Progress::Sent(sent) => sent.get()?,
             Progress::Known(known) => {

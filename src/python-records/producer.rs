@@ -18,7 +18,7 @@ use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::convert::{header_pairs, untracked};
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::{Home, arg, convert, errors, kinds};
 use strandline_python_source::Source;
 use strandline_python_source::settings::Config;
 use strandline_python_tables::table_spec::TableSpec;
@@ -169,7 +169,7 @@ faces! {
         /// RequestTimedOutError
         ///     After `timeout`.
         #[pyo3(signature = (timeout=None))]
-        fn flush(&self, py, timeout: Option<f64>) -> Call {
+        fn flush(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
             let (inner, timeout) = (self.inner()?.clone(), convert::timeout(timeout)?);
             let flushed = inner.clone();
             let flushing = async move {
@@ -195,7 +195,7 @@ faces! {
         ///     In seconds; by default the limit of a delivery (`delivery_timeout_ms`). Records that are not written by
         ///     then are given up, and their deliveries raise `ClosedError`.
         #[pyo3(signature = (timeout=None))]
-        fn close(&self, py, timeout: Option<f64>) -> Call {
+        fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
             let inner = self.inner()?.clone();
             let within = convert::timeout(timeout)?.unwrap_or(inner.sender().config().delivery_timeout + GRACE);
             let closed = inner.clone();
@@ -220,7 +220,7 @@ faces! {
         /// ...     _ = cluster.create_topic("flights", partitions=4)
         /// ...     cluster.producer().partitions_for("flights")
         /// [0, 1, 2, 3]
-        fn partitions_for(&self, py, topic: String) -> Call {
+        fn partitions_for(&self, py, #[pyo3(from_py_with = arg::topic)] topic: String) -> Call {
             let inner = self.inner()?.clone();
             let within = inner.sender().config().max_block;
             Ok(Call::new(async move { inner.sender().partitions(&topic, within).await }, |py, view| {
@@ -251,9 +251,9 @@ faces! {
         /// Parameters
         /// ----------
         /// topic : str
-        /// value : bytes, str or dict, optional
-        ///     Bytes, anything with a buffer, `str` (sent as UTF-8), or a dict (sent as JSON). `None` is a tombstone.
-        /// key : bytes, str or dict, optional
+        /// value : bytes, str, dict, list, dataclass or pydantic model, optional
+        ///     Anything with a buffer is sent as it is, `str` as UTF-8, and the others as JSON. `None` is a tombstone.
+        /// key : bytes, str, dict, list, dataclass or pydantic model, optional
         ///     Like `value`.
         /// partition : int, optional
         ///     By default the key selects the partition, or the producer if there is no key.
@@ -292,7 +292,7 @@ faces! {
         fn send(
             &self,
             py: Python<'_>,
-            topic: &str,
+            topic: &Bound<'_, PyAny>,
             value: Option<&Bound<'_, PyAny>>,
             key: Option<&Bound<'_, PyAny>>,
             partition: Option<i32>,
@@ -300,6 +300,7 @@ faces! {
             headers: Option<&Bound<'_, PyAny>>,
         ) -> PyResult<Delivery> {
             let inner = self.0.inner()?;
+            let topic = &*kinds::borrowed_topic("topic", topic)?;
             with_record(topic, value, key, partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
@@ -391,7 +392,7 @@ faces! {
         fn send_table<'py>(
             &self,
             py: Python<'py>,
-            topic: &str,
+            #[pyo3(from_py_with = arg::topic)] topic: String,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
             key_format: &str,
@@ -409,7 +410,7 @@ faces! {
             let options = TableSpec::new(options, key_format, keep_key, value_format)?;
             let inner = self.0.inner()?;
             let with_schema = send_table::schema(&inner.source, value_format)?;
-            send_table::send(py, inner, topic, data, &options, with_schema)
+            send_table::send(py, inner, &topic, data, &options, with_schema)
         }
 
         /// Return a transaction, for a `with` block: committed at its end, aborted if it raises an exception.
@@ -500,7 +501,7 @@ faces! {
         fn send(
             &self,
             py: Python<'_>,
-            topic: &str,
+            topic: &Bound<'_, PyAny>,
             value: Option<&Bound<'_, PyAny>>,
             key: Option<&Bound<'_, PyAny>>,
             partition: Option<i32>,
@@ -509,6 +510,7 @@ faces! {
         ) -> PyResult<Py<AsyncDelivery>> {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
+            let topic = &*kinds::borrowed_topic("topic", topic)?;
             with_record(topic, value, key, partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
@@ -550,7 +552,7 @@ faces! {
         #[allow(clippy::too_many_arguments)]
         fn send_table<'py>(
             slf: &Bound<'py, Self>,
-            topic: String,
+            #[pyo3(from_py_with = arg::topic)] topic: String,
             data: &Bound<'py, PyAny>,
             key: Option<&Bound<'py, PyAny>>,
             key_format: &str,

@@ -129,7 +129,7 @@ pub fn nothing(py: Python<'_>, (): ()) -> PyResult<Py<PyAny>> {
 
 /// Defines the methods of two classes with common state: `waits` has the methods that block in the first class and are
 /// awaited in the second, `plain` has those that are the same in both, and each class has a few of its own. `**configs`
-/// means Python's keyword arguments.
+/// means Python's keyword arguments. A parameter may have the attribute of its converter.
 #[macro_export]
 macro_rules! faces {
     (
@@ -137,13 +137,17 @@ macro_rules! faces {
         waits {
             $(
                 $(#[$meta:meta])*
-                fn $name:ident(&$this:ident, $py:ident $(, $arg:ident: $type:ty)* $(, ** $more:ident)? $(,)?) -> Call $body:block
+                fn $name:ident(
+                    &$this:ident, $py:ident $(, $(#[$how:meta])? $arg:ident: $type:ty)* $(, ** $more:ident)? $(,)?
+                ) -> Call $body:block
             )*
         }
         plain {
             $(
                 $(#[$plain_meta:meta])*
-                fn $plain:ident(&$me:ident, $gil:ident $(, $given:ident: $kind:ty)* $(,)?) -> $result:ty $code:block
+                fn $plain:ident(
+                    &$me:ident, $gil:ident $(, $(#[$plain_how:meta])? $given:ident: $kind:ty)* $(,)?
+                ) -> $result:ty $code:block
             )*
         }
         $sync:ident { $($sync_own:tt)* }
@@ -178,7 +182,7 @@ macro_rules! faces {
                 fn $name(
                     &self,
                     py: Python<'_>,
-                    $($arg: $type,)*
+                    $($(#[$how])? $arg: $type,)*
                     $($more: Option<&Bound<'_, PyDict>>,)?
                 ) -> PyResult<Py<PyAny>> {
                     self.0.$name(py, $($arg,)* $($more)?)?.wait(py)
@@ -186,7 +190,7 @@ macro_rules! faces {
             )*
             $(
                 $(#[$plain_meta])*
-                fn $plain(&self, py: Python<'_>, $($given: $kind),*) -> PyResult<$result> {
+                fn $plain(&self, py: Python<'_>, $($(#[$plain_how])? $given: $kind),*) -> PyResult<$result> {
                     self.0.$plain(py, $($given),*)
                 }
             )*
@@ -200,7 +204,7 @@ macro_rules! faces {
                 #[allow(clippy::too_many_arguments)]
                 fn $name(
                     slf: &Bound<'_, Self>,
-                    $($arg: $type,)*
+                    $($(#[$how])? $arg: $type,)*
                     $($more: Option<&Bound<'_, PyDict>>,)?
                 ) -> PyResult<$crate::coroutine::Coroutine> {
                     let call = slf.get().0.$name(slf.py(), $($arg,)* $($more)?)?;
@@ -209,7 +213,7 @@ macro_rules! faces {
             )*
             $(
                 $(#[$plain_meta])*
-                fn $plain(&self, py: Python<'_>, $($given: $kind),*) -> PyResult<$result> {
+                fn $plain(&self, py: Python<'_>, $($(#[$plain_how])? $given: $kind),*) -> PyResult<$result> {
                     self.0.$plain(py, $($given),*)
                 }
             )*

@@ -10,11 +10,11 @@ use pyo3::types::{
 };
 use pyo3::{PyClass, PyClassInitializer};
 use strandline_admin::configs::Resource;
-use strandline_common::clock::duration_millis;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
 
 use crate::errors;
+use crate::kinds::{self, units};
 
 /// The names of the argument with a callable for tokens: those of other clients.
 pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
@@ -67,39 +67,58 @@ pub fn is_integer(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     Ok(value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>())
 }
 
-/// Returns the bytes of a key or value to send: like [`bytes`], and a dict as JSON.
+/// Returns the bytes of a key or value to send: like [`bytes`], and a dict, list, dataclass or pydantic model as JSON.
 #[inline]
 pub fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
-    if value.is_instance_of::<PyDict>() {
-        let json: String = value.py().import("strandline._frames")?.call_method1("written", (value,))?.extract()?;
-        return Ok(Cow::Owned(json.into_bytes()));
+    match borrowed_bytes(value)? {
+        Some(bytes) => Ok(Cow::Borrowed(bytes)),
+        None => other_payload(value, what).map(Cow::Owned),
     }
-    bytes(value, what)
+}
+
+#[cold]
+fn other_payload(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
+    const TAKES: &str = "bytes (or another buffer), str (sent as UTF-8), a dict, list, dataclass or pydantic model \
+                         (sent as JSON), or None; send_table sends the rows of a table";
+    let json = || -> PyResult<Vec<u8>> {
+        let json: String = value.py().import("strandline._frames")?.call_method1("written", (value,))?.extract()?;
+        Ok(json.into_bytes())
+    };
+    if value.is_instance_of::<PyDict>() || value.is_instance_of::<PyList>() {
+        return json();
+    }
+    other_bytes(value, what, TAKES).or_else(|error| {
+        let class = value.get_type();
+        if class.hasattr("__dataclass_fields__")? || class.hasattr("model_dump_json")? { json() } else { Err(error) }
+    })
 }
 
 /// Returns the bytes of a key or value: borrowed from `bytes` and `str` (as UTF-8), copied once from any other object
 /// with a buffer.
 #[inline]
 pub fn bytes<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, [u8]>> {
+    match borrowed_bytes(value)? {
+        Some(bytes) => Ok(Cow::Borrowed(bytes)),
+        None => other_bytes(value, what, "bytes (or another buffer), str (sent as UTF-8) or None").map(Cow::Owned),
+    }
+}
+
+#[inline]
+fn borrowed_bytes<'a>(value: &'a Bound<'_, PyAny>) -> PyResult<Option<&'a [u8]>> {
     if let Ok(bytes) = value.cast::<PyBytes>() {
-        return Ok(Cow::Borrowed(bytes.as_bytes()));
+        return Ok(Some(bytes.as_bytes()));
     }
-    if let Ok(text) = value.cast::<PyString>() {
-        return Ok(Cow::Borrowed(text.to_str()?.as_bytes()));
-    }
-    other_bytes(value, what).map(Cow::Owned)
+    value.cast::<PyString>().ok().map(|text| text.to_str().map(str::as_bytes)).transpose()
 }
 
 #[cold]
-fn other_bytes(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
+fn other_bytes(value: &Bound<'_, PyAny>, what: &str, takes: &str) -> PyResult<Vec<u8>> {
     if let Ok(array) = value.cast::<PyByteArray>() {
         return Ok(array.to_vec());
     }
     let refused = || {
         let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
-        PyTypeError::new_err(format!(
-            "{what} is {kind}: it must be bytes (or another buffer), str (sent as UTF-8) or None"
-        ))
+        PyTypeError::new_err(format!("{what} is {kind}: it must be {takes}"))
     };
     // A number of numpy has a buffer, with the bytes in the order of this machine.
     let number = plain(value)?;
@@ -147,6 +166,10 @@ pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value
 
 /// The ends of the names of configs that are times, with the milliseconds in their units.
 const UNITS: [(&str, f64); 4] = [("ms", 1.0), ("seconds", 1e3), ("minutes", 60e3), ("hours", 3600e3)];
+/// The words in the names of configs that are sizes, or sizes per second.
+const SIZES: [&str; 5] = ["bytes", "byte", "size", "memory", "throttled"];
+/// The ends of the names of configs that are paths.
+const PATHS: [&str; 5] = ["location", "dir", "dirs", "file", "keytab"];
 
 /// Returns config keys and values in Kafka's spelling: first the dotted keys of `config`, then the keywords, with dots
 /// instead of underscores. A keyword that is `None` is left out.
@@ -176,7 +199,8 @@ pub fn configs(
 }
 
 /// Returns a config value as text: `True` is `true`, and lists are joined with commas. A duration (a `timedelta`, or text
-/// such as "7d") becomes a number in the unit with which the name ends. Other numbers and text are unchanged.
+/// such as "7d") becomes a number in the unit with which the name ends, a size such as "2GiB" becomes bytes, and `~` in
+/// a path becomes the home folder. Other numbers and text are unchanged.
 pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     let value = &plain(value)?;
     if let Ok(truth) = value.cast::<PyBool>() {
@@ -186,9 +210,13 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         let unit = UNITS.iter().find(|(unit, _)| name.rsplit(['.', '_']).next() == Some(*unit));
         unit.map(|(_, length)| format!("{:.0}", millis / length))
     };
-    if let Ok(text) = value.cast::<PyString>() {
+    if let Ok(text) = value.cast::<PyString>()
+        && !PATHS.iter().any(|end| name.ends_with(end))
+    {
         let text = text.to_str()?;
-        return Ok(duration_millis(text.trim()).and_then(in_unit).unwrap_or_else(|| text.to_owned()));
+        let is_size = name.split(['.', '_']).any(|word| SIZES.contains(&word));
+        let size = || units::bytes(text).filter(|_| is_size).map(|bytes| bytes.to_string());
+        return Ok(units::millis(text).and_then(in_unit).or_else(size).unwrap_or_else(|| text.to_owned()));
     }
     if let Ok(seconds) = value.call_method0("total_seconds").and_then(|seconds| seconds.extract::<f64>()) {
         return in_unit(seconds * 1e3).ok_or_else(|| {
@@ -198,11 +226,15 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     if let Ok(class) = value.cast::<PyType>() {
         return Ok(class.name()?.to_string());
     }
+    if kinds::is_path(value)? {
+        let path = kinds::path(name, value)?.into_os_string().into_string();
+        return path.map_err(|_| kinds::refused(name, value, "a path in UTF-8"));
+    }
     if value.is_instance_of::<PyList>() || value.is_instance_of::<PyTuple>() {
         let parts: Vec<_> = value.try_iter()?.map(|part| config_value(name, &part?)).collect::<PyResult<_>>()?;
         return Ok(parts.join(","));
     }
-    if value.is_instance_of::<PyInt>() || value.extract::<f64>().is_ok() || value.hasattr("__fspath__")? {
+    if value.is_instance_of::<PyInt>() || value.extract::<f64>().is_ok() {
         return Ok(value.str()?.to_str()?.to_owned());
     }
     let kind = value.get_type().name()?;

@@ -12,6 +12,7 @@
 //! No lock of Rust may be held while Python can run, which includes creating any object or exception: the garbage collector
 //! may pass the GIL to a thread that then waits for that lock with it.
 
+pub mod arg;
 pub mod awaitable;
 pub mod call;
 pub mod closing;
@@ -19,6 +20,7 @@ pub mod convert;
 pub mod coroutine;
 pub mod errors;
 pub mod handlers;
+pub mod kinds;
 pub mod log;
 pub mod objects;
 pub mod signals;

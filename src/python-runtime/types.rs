@@ -8,6 +8,8 @@ use pyo3::types::{PyDict, PyList};
 use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
 
+use crate::kinds;
+
 /// Creates a tuple of the class with this name.
 pub fn tuple<'py>(py: Python<'py>, class: &str, fields: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
     py.import("strandline.types")?.getattr(class)?.call1(fields)
@@ -58,14 +60,25 @@ impl<'py> FromPyObject<'_, 'py> for Named {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Named> {
-        let (topic, partition): (String, i32) = object.extract()?;
-        Ok(Named(TopicPartition { topic, partition }))
+        kinds::partition("partition", &object).map(Named)
     }
 }
 
-/// Converts a list of arguments to partitions.
-pub fn names(named: Vec<Named>) -> Vec<TopicPartition> {
-    named.into_iter().map(|named| named.0).collect()
+/// The argument `partitions`: one partition, or a list of them.
+#[derive(Default)]
+pub struct Partitions(Vec<TopicPartition>);
+
+impl<'py> FromPyObject<'_, 'py> for Partitions {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Partitions> {
+        kinds::partitions("partitions", &object).map(Partitions)
+    }
+}
+
+/// Returns the partitions of an argument.
+pub fn names(partitions: Partitions) -> Vec<TopicPartition> {
+    partitions.0
 }
 
 /// An offset to commit: a number, or a `CommittedOffset`.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyTuple};
+use pyo3::types::{PyDict, PyMapping, PyTuple};
 use strandline_admin::Admin;
 use strandline_arrow::LogSource;
 use strandline_client::Connector;
@@ -28,7 +28,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::closing::{Ending, LastCallback};
 use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, log};
+use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, kinds, log};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_security::Security;
@@ -126,12 +126,20 @@ impl Source {
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Arc<Source>> {
+        // The clients of confluent-kafka take their settings as the first argument.
+        if let Some(first) = bootstrap_servers.filter(|first| first.cast::<PyMapping>().is_ok()) {
+            let all = kinds::mapping("bootstrap_servers", first)?.copy()?;
+            config.map(|config| all.update(config.as_mapping())).transpose()?;
+            return Source::with_services(py, scope, None, services, Some(&all), keywords);
+        }
         let tokens = Provider::among(config, keywords)?;
         let Adopted { pairs, registry: mut of_registry, notices } = settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
         let bootstrap = match bootstrap_servers {
-            Some(given) => convert::config_value("bootstrap_servers", given)?,
+            Some(given) => convert::config_value("bootstrap_servers", given).map_err(|_| {
+                kinds::refused("bootstrap_servers", given, "'host:port', a list of those, or a dict of settings")
+            })?,
             None => servers.into_iter().next_back().map(|(_, servers)| servers).ok_or_else(|| {
                 let must =
                     "name the brokers of the cluster, as in connect(\"host:9092\"), or bootstrap.servers in config";

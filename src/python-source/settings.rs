@@ -1,50 +1,15 @@
 //! The settings of clients, in the forms in which Python programs have them: keywords, a dict that other clients take too,
 //! the path of a properties file, an `ssl.SSLContext`.
 
-use std::ops::Deref;
-
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
+use strandline_config::Scope;
 use strandline_config::adopt::{Adopted, Origin, adopt, is_foreign};
-use strandline_config::{Scope, properties};
 use strandline_python_runtime::convert::is_provider;
 use strandline_python_runtime::{convert, errors};
-use strandline_security::files;
 
-/// The argument `config` of a client: a dict, or the content of a properties file.
-pub struct Config<'py>(Bound<'py, PyDict>);
-
-impl<'py> Deref for Config<'py> {
-    type Target = Bound<'py, PyDict>;
-
-    fn deref(&self) -> &Bound<'py, PyDict> {
-        &self.0
-    }
-}
-
-impl<'py> FromPyObject<'_, 'py> for Config<'py> {
-    type Error = PyErr;
-
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Config<'py>> {
-        if let Ok(dict) = object.cast::<PyDict>() {
-            return Ok(Config(dict.to_owned()));
-        }
-        if !object.is_instance_of::<PyString>() && !object.hasattr("__fspath__")? {
-            let kind = object.get_type().name()?;
-            return Err(PyTypeError::new_err(format!(
-                "config is {kind}: it must be a dict, or the path of a properties file"
-            )));
-        }
-        let path = object.str()?;
-        let path = path.to_str()?;
-        let bytes = files::read("config", path).map_err(|error| errors::invalid(error.to_string()))?;
-        let pairs = properties::read(&bytes).map_err(|error| errors::invalid(format!("config is {path}: {error}")))?;
-        let dict = PyDict::new(object.py());
-        pairs.into_iter().try_for_each(|(name, value)| dict.set_item(name, value))?;
-        Ok(Config(dict))
-    }
-}
+pub use strandline_python_runtime::kinds::Config;
 
 /// Returns the settings of a client of this scope; [`Scope::Client`] means all clients together. Keywords override
 /// `config`, and `None` counts as not given.

@@ -16,7 +16,7 @@ use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, errors};
+use strandline_python_runtime::{Home, arg, errors};
 use strandline_python_source::temporary::TemporaryDir;
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{StoredTopics, is_store};
@@ -81,7 +81,7 @@ const INTERNAL: &str = "__";
 #[pyo3(signature = (data_dir, cluster_id=None, **options))]
 pub fn open_log(
     py: Python<'_>,
-    data_dir: PathBuf,
+    #[pyo3(from_py_with = arg::stored_data_dir)] data_dir: PathBuf,
     cluster_id: Option<String>,
     options: Option<BTreeMap<String, String>>,
 ) -> PyResult<DataDir> {
@@ -171,7 +171,8 @@ impl DataDir {
     /// ------
     /// UnknownTopicOrPartitionError
     ///     If the topic has no folder here.
-    fn topic(&self, py: Python<'_>, name: &str) -> PyResult<DataDirTopic> {
+    fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
+        let name = name.as_str();
         let (dir, unpacked) = match &**self.inner.get()? {
             Logs::Dir(dir, unpacked) => (dir, unpacked.clone()),
             Logs::Store(topics, place) => {

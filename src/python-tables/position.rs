@@ -13,6 +13,7 @@ use strandline_arrow::{Scan, ScanError, ScanOptions};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_python_runtime as runtime;
+use strandline_python_runtime::kinds::{self, units};
 use strandline_python_runtime::{convert, errors};
 use strandline_python_source as source;
 
@@ -53,7 +54,7 @@ pub fn parse(
         return Ok(Position::Offsets(offsets));
     }
     if given.is_instance(&py.import("datetime")?.getattr("timedelta")?)? {
-        let seconds: f64 = given.call_method0("total_seconds")?.extract()?;
+        let seconds = kinds::seconds(what, given)?;
         if seconds < 0.0 {
             return Err(PyValueError::new_err(format!(
                 "{what} is a timedelta of {seconds} s, which may be in the past or in the future: a positive one counts \
@@ -93,7 +94,7 @@ fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<Position>> {
             "{what} is the text '{text}', which may be an offset or a time: write {what}={number} for the offset, or a \
              time such as '2013-01-31'"
         ))),
-        _ => Ok(Position::ago(text, now)),
+        _ => Ok(units::millis(text).map(|millis| Position::Time(now.saturating_sub(millis.round() as i64)))),
     }
 }
 

@@ -102,7 +102,7 @@ macro_rules! scannable {
                 py: Python<'py>,
                 start: Option<&Bound<'py, PyAny>>,
                 end: Option<&Bound<'py, PyAny>>,
-                partitions: Option<Vec<i32>>,
+                #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
                 columns: Option<&Bound<'py, PyAny>>,
                 headers: bool,
                 key: &str,

@@ -15,6 +15,7 @@
 //! | `python-records` | producers, consumers and queues |
 //! | this one | in `clients`: `Client`, admin, topic, console; in `cluster`: `Cluster`, its brokers, faults, forks and snapshots |
 
+mod arguments;
 mod clients;
 mod cluster;
 
@@ -28,6 +29,8 @@ use pyo3::prelude::*;
 mod _strandline {
     use pyo3::prelude::*;
 
+    #[pymodule_export]
+    use super::arguments::Convert;
     #[pymodule_export]
     use super::clients::admin::{Admin, AsyncAdmin};
     #[pymodule_export]

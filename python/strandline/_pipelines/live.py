@@ -10,6 +10,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any
 
+from strandline._arguments import Duration, convert
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -92,9 +93,9 @@ class LivePipeline:
             raise self._error
         return self._runner.status
 
-    def wait(self, timeout: float | None = None) -> PipelineStatus:
+    def wait(self, timeout: Duration | None = None) -> PipelineStatus:
         """Wait until it has ended, at most `timeout` seconds, and return `status()`."""
-        self._ended.wait(timeout)
+        self._ended.wait(None if timeout is None else convert.seconds("timeout", timeout))
         return self.status()
 
     def stop(self) -> PipelineStatus:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from strandline._arguments import convert
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-_UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _OPTIONS = ("partitions", "columns", "key", "value", "schema", "errors")
 # The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
 OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
@@ -37,15 +37,8 @@ class PipelineStatus(NamedTuple):
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
-    """Return the milliseconds of a duration such as "5s" or a `timedelta`. They are rounded unless `is_exact`."""
-    if isinstance(duration, timedelta) and duration >= timedelta(0):
-        count = duration / timedelta(milliseconds=1)
-    elif isinstance(duration, str) and (found := re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", duration)):
-        count = round(float(found[1]) * _UNITS[found[2]], 3)
-    else:
-        examples = '"500ms", "5s", "1m", "2h", "7d", or a timedelta'
-        sentence = f"{name} is {duration!r}: it must be a duration such as {examples}"
-        raise ValueError(sentence)
+    """Return the milliseconds of a duration. They are rounded unless `is_exact`."""
+    count = round(convert.duration(name, duration) * 1000, 3)
     if is_exact and count != round(count):
         sentence = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
         raise ValueError(sentence)
@@ -65,6 +58,8 @@ def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if (columns := options.get("columns")) is not None:
         names = [columns] if isinstance(columns, str) else columns
         checked["columns"] = dict(columns) if isinstance(columns, dict) else {name: name for name in names}
+    if (partitions := options.get("partitions")) is not None:
+        checked["partitions"] = convert.numbers("partitions", partitions)
     return checked
 
 

@@ -155,8 +155,8 @@ class Store:
                 _ = self.client.topic(topic).partitions
             except errors.UnknownTopicOrPartitionError:
                 factor = max(self.client.topic(it.topic).replication_factor for it in self.spec.rows.values())
-                with suppress(errors.TopicAlreadyExistsError):
-                    self.client.create_topic(topic, replication_factor=factor if factor > 1 else None, **options)
+                replicas = factor if factor > 1 else None
+                self.client.create_topic(topic, replication_factor=replicas, exist_ok=True, **options)
                 self._once_known(lambda: self.client.topic(topic).partitions)
             self._topics.add(topic)
 

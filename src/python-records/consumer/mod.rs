@@ -34,8 +34,8 @@ use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::{Ending, Taker};
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::types::Named;
-use strandline_python_runtime::{Home, convert, errors, types};
+use strandline_python_runtime::types::{Named, Partitions};
+use strandline_python_runtime::{Home, arg, convert, errors, kinds, types};
 use strandline_python_source::Source;
 use strandline_python_source::settings::Config;
 use tokio::sync::Notify;
@@ -46,7 +46,7 @@ use crate::consumer::seeks::Target;
 use crate::consumer::shared::CLOSE;
 use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
-use shared::{Most, Shared, topic_names};
+use shared::{Most, Shared};
 
 pub use shared::{found_offset, found_time, wanted_times};
 
@@ -265,7 +265,7 @@ faces! {
         /// dict of TopicPartition to CommittedOffset
         ///     Partitions without a committed offset are left out.
         #[pyo3(signature = (partitions=None))]
-        fn committed(&self, py, partitions: Option<Vec<Named>>) -> Call {
+        fn committed(&self, py, partitions: Option<Partitions>) -> Call {
             let (inner, names) = (self.inner()?.clone(), partitions.map(types::names));
             let asking = async move {
                 let asking = {
@@ -285,7 +285,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn beginning_offsets(&self, py, partitions: Vec<Named>) -> Call {
+        fn beginning_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
@@ -294,7 +294,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn end_offsets(&self, py, partitions: Vec<Named>) -> Call {
+        fn end_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
@@ -325,7 +325,7 @@ faces! {
         /// timeout : float, default 30.0
         ///     The longest time that this may take, in seconds.
         #[pyo3(signature = (timeout=30.0))]
-        fn close(&self, py, timeout: f64) -> Call {
+        fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> Call {
             self.inner()?.closing(py, Ending::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }
     }
@@ -356,13 +356,12 @@ faces! {
         fn subscribe(
             &self,
             py,
-            topics: Option<&Bound<'_, PyAny>>,
+            #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
             pattern: Option<&Bound<'_, PyAny>>,
             on_assign: Option<Py<PyAny>>,
             on_revoke: Option<Py<PyAny>>,
             on_lost: Option<Py<PyAny>>,
         ) -> () {
-            let topics = topic_names(topics)?;
             let lost = on_lost.or_else(|| on_revoke.as_ref().map(|callback| callback.clone_ref(py)));
             self.subscribe_to(py, topics, pattern, Callbacks { assign: on_assign, revoke: on_revoke, lost })
         }
@@ -379,7 +378,7 @@ faces! {
         /// ------
         /// InvalidRequestError
         ///     If the group assigns the partitions: call `unsubscribe` first.
-        fn assign(&self, py, partitions: Vec<Named>) -> () {
+        fn assign(&self, py, partitions: Partitions) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
             inner.give_back(&mut reader, None);
@@ -417,7 +416,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     By default all assigned partitions.
         #[pyo3(signature = (partitions=None))]
-        fn seek_to_beginning(&self, py, partitions: Option<Vec<Named>>) -> () {
+        fn seek_to_beginning(&self, py, partitions: Option<Partitions>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
         }
 
@@ -428,7 +427,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     By default all assigned partitions.
         #[pyo3(signature = (partitions=None))]
-        fn seek_to_end(&self, py, partitions: Option<Vec<Named>>) -> () {
+        fn seek_to_end(&self, py, partitions: Option<Partitions>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
         }
 
@@ -441,7 +440,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     By default all assigned partitions.
         #[pyo3(signature = (timestamp, partitions=None))]
-        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Vec<Named>>) -> () {
+        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Partitions>) -> () {
             let timestamp = convert::timestamp(timestamp)?;
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
         }
@@ -451,7 +450,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn pause(&self, py, partitions: Vec<Named>) -> () {
+        fn pause(&self, py, partitions: Partitions) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
             let names = types::names(partitions);
@@ -465,7 +464,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn resume(&self, py, partitions: Vec<Named>) -> () {
+        fn resume(&self, py, partitions: Partitions) -> () {
             self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
         }
 
@@ -498,14 +497,14 @@ faces! {
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
-            topics: Vec<String>,
+            topics: kinds::Topics,
             group_id: Option<&str>,
             stop_at_end: bool,
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Consumer> {
             let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
-            let wanted = ConsumerSpec { topics, group_id, stop_at_end, config: None, keywords: None };
+            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             Consumer::make(py, &source, wanted)
         }
 
@@ -529,11 +528,11 @@ faces! {
         ///     If nothing is subscribed to or assigned.
         /// NoOffsetForPartitionError
         ///     If there is no offset to start from, and `auto_offset_reset="none"`.
-        #[pyo3(
-            signature = (max_records=None, timeout=Some(1.0)),
-            text_signature = "($self, max_records=None, timeout=1.0)"
-        )]
-        fn poll(&self, py: Python<'_>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Vec<Message>> {
+        #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
+        #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
+        fn poll(
+            &self, py: Python<'_>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+        ) -> PyResult<Vec<Message>> {
             reading::poll(py, self.0.inner()?, shared::most(max_records)?, convert::timeout(timeout)?)
         }
 
@@ -567,14 +566,14 @@ faces! {
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
-            topics: Vec<String>,
+            topics: kinds::Topics,
             group_id: Option<&str>,
             stop_at_end: bool,
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncConsumer> {
             let source = Source::with_configs(py, Scope::Consumer, bootstrap_servers, config.as_deref(), configs)?;
-            let wanted = ConsumerSpec { topics, group_id, stop_at_end, config: None, keywords: None };
+            let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             AsyncConsumer::make(py, &source, wanted)
         }
 
@@ -584,11 +583,11 @@ faces! {
         /// ----------
         /// max_records, timeout
         ///     As in `Consumer.poll`, with the same result and errors.
-        #[pyo3(
-            signature = (max_records=None, timeout=Some(1.0)),
-            text_signature = "($self, max_records=None, timeout=1.0)"
-        )]
-        fn poll(slf: &Bound<'_, Self>, max_records: Option<Most>, timeout: Option<f64>) -> PyResult<Coroutine> {
+        #[pyo3(signature = (max_records=None, timeout=Some(1.0)))]
+        #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
+        fn poll(
+            slf: &Bound<'_, Self>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+        ) -> PyResult<Coroutine> {
             let (most, timeout) = (shared::most(max_records)?, convert::timeout(timeout)?);
             slf.get().0.inner()?.check_not_processing()?;
             later("AsyncConsumer.poll", slf, most, Some(timeout))

@@ -17,7 +17,7 @@ use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::faces;
 use strandline_python_runtime::coroutine::{Coroutine, Step};
 use strandline_python_runtime::types::Named;
-use strandline_python_runtime::{convert, errors, types};
+use strandline_python_runtime::{arg, convert, errors, types};
 
 use crate::consumer::inner::{Advanced, Inner, Processing};
 use crate::consumer::shared::Shared;
@@ -237,11 +237,11 @@ impl Consumer {
         workers: i64,
         order: &str,
         retries: i64,
-        backoff: f64,
-        dead_letter: Option<&str>,
+        #[pyo3(from_py_with = arg::backoff)] backoff: f64,
+        #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let options = options(slf.py(), workers, order, retries, backoff, dead_letter, progress)?;
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
         slf.py().import("strandline._process")?.getattr("process")?.call((slf, handler), Some(&options))
     }
 
@@ -291,11 +291,11 @@ impl AsyncConsumer {
         workers: i64,
         order: &str,
         retries: i64,
-        backoff: f64,
-        dead_letter: Option<&str>,
+        #[pyo3(from_py_with = arg::backoff)] backoff: f64,
+        #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let options = options(slf.py(), workers, order, retries, backoff, dead_letter, progress)?;
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
         slf.py().import("strandline._process")?.getattr("process_later")?.call((slf, handler), Some(&options))
     }
 

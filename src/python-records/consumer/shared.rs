@@ -112,18 +112,6 @@ impl Drop for Shared {
     }
 }
 
-/// Returns the topics that `subscribe` was called with.
-pub(crate) fn topic_names(topics: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Vec<String>>> {
-    match topics {
-        // A string is also a sequence of strings, of one letter each.
-        Some(one) if one.is_instance_of::<PyString>() => {
-            let sentence = format!("topics is a str: it must be a list of names, as in [{}]", one.repr()?);
-            Err(PyTypeError::new_err(sentence))
-        }
-        topics => topics.map(|topics| topics.extract::<Vec<String>>()).transpose(),
-    }
-}
-
 /// Returns the largest number of messages that `poll` may return.
 pub(crate) fn most(max_records: Option<Most>) -> PyResult<Option<usize>> {
     match max_records.map(|most| most.0) {

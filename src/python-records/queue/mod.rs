@@ -27,7 +27,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::{Call, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, Step};
-use strandline_python_runtime::{Close, Closing, Home, convert, errors};
+use strandline_python_runtime::{Close, Closing, Home, arg, convert, errors};
 use strandline_python_source::Source;
 
 /// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
@@ -252,14 +252,20 @@ impl NativeQueue {
 
     /// Wait for the next job up to `timeout` seconds, or without limit; `None` if there is none.
     #[pyo3(signature = (timeout))]
-    fn next(slf: &Bound<'_, Self>, timeout: Option<f64>) -> PyResult<Option<Py<Job>>> {
+    fn next(
+        slf: &Bound<'_, Self>,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Option<Py<Job>>> {
         let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
         NativeQueue::awaited(slf, deadline)
     }
 
     /// Like `next`, for asyncio.
     #[pyo3(signature = (timeout))]
-    fn next_later(slf: &Bound<'_, Self>, timeout: Option<f64>) -> PyResult<Coroutine> {
+    fn next_later(
+        slf: &Bound<'_, Self>,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Coroutine> {
         NativeQueue::later(slf, "AsyncQueue.next", convert::timeout(timeout)?, None)
     }
 

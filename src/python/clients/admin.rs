@@ -11,8 +11,8 @@ use strandline_common::ids::NodeId;
 use strandline_config::Scope;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, Step};
-use strandline_python_runtime::types::{Commit, Named};
-use strandline_python_runtime::{Home, convert, types};
+use strandline_python_runtime::types::{Commit, Named, Partitions};
+use strandline_python_runtime::{Home, arg, convert, types};
 use strandline_python_source::settings::Config;
 use strandline_python_source::{Reduced, Source, reduced};
 
@@ -100,20 +100,21 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// name, partitions, replication_factor, config, **configs
+        /// name, partitions, replication_factor, config, exist_ok, **configs
         ///     As in `Cluster.create_topic`.
-        #[pyo3(signature = (name, partitions=1, replication_factor=None, config=None, **configs))]
+        #[pyo3(signature = (name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs))]
         fn create_topic(
             &self,
             py,
-            name: String,
+            #[pyo3(from_py_with = arg::topic_name)] name: String,
             partitions: i32,
             replication_factor: Option<i16>,
-            config: Option<&Bound<'_, PyDict>>,
+            config: Option<Config<'_>>,
+            exist_ok: bool,
             **configs,
         ) -> Call {
-            let configs = convert::configs(config, configs)?;
-            create_topics(self.source()?, [(name, partitions)], replication_factor, configs, true)
+            let configs = convert::configs(config.as_deref(), configs)?;
+            create_topics(self.source()?, [(name, partitions)], replication_factor, configs, exist_ok, true)
         }
 
         /// Create topics and return them.
@@ -122,18 +123,20 @@ faces! {
         /// ----------
         /// topics : dict of str to int
         ///     The number of partitions of each topic, by its name.
-        /// replication_factor, config, **configs
+        /// replication_factor, config, exist_ok, **configs
         ///     For all of these topics, as in `Cluster.create_topic`.
-        #[pyo3(signature = (topics, replication_factor=None, config=None, **configs))]
+        #[pyo3(signature = (topics, replication_factor=None, config=None, *, exist_ok=false, **configs))]
         fn create_topics(
             &self,
             py,
             topics: BTreeMap<String, i32>,
             replication_factor: Option<i16>,
-            config: Option<&Bound<'_, PyDict>>,
+            config: Option<Config<'_>>,
+            exist_ok: bool,
             **configs,
         ) -> Call {
-            create_topics(self.source()?, topics, replication_factor, convert::configs(config, configs)?, false)
+            let configs = convert::configs(config.as_deref(), configs)?;
+            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, false)
         }
 
         /// Delete a topic with all its records.
@@ -141,7 +144,7 @@ faces! {
         /// Parameters
         /// ----------
         /// name : str
-        fn delete_topic(&self, py, name: String) -> Call {
+        fn delete_topic(&self, py, #[pyo3(from_py_with = arg::topic_name)] name: String) -> Call {
             self.delete_topics(py, vec![name])
         }
 
@@ -149,8 +152,8 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// names : list of str
-        fn delete_topics(&self, py, names: Vec<String>) -> Call {
+        /// names : str or list of str
+        fn delete_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_topics(&names).await) }, nothing))
         }
@@ -173,14 +176,14 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// names : list of str, optional
+        /// names : str or list of str, optional
         ///     By default all topics except Kafka's internal topics.
         ///
         /// Returns
         /// -------
         /// list of TopicDescription
         #[pyo3(signature = (names=None))]
-        fn describe_topics(&self, py, names: Option<Vec<String>>) -> Call {
+        fn describe_topics(&self, py, #[pyo3(from_py_with = arg::topic_names)] names: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
             let asking = async move {
                 match names {
@@ -195,7 +198,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topic : str
+        /// topic : str or Topic
         /// total : int
         ///     The new number of partitions.
         ///
@@ -203,7 +206,7 @@ faces! {
         /// ------
         /// InvalidPartitionsError
         ///     If the topic already has as many partitions.
-        fn create_partitions(&self, py, topic: String, total: i32) -> Call {
+        fn create_partitions(&self, py, #[pyo3(from_py_with = arg::topic)] topic: String, total: i32) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)], false).await) }, nothing))
         }
@@ -225,7 +228,7 @@ faces! {
         fn describe_configs(
             &self,
             py,
-            topic: Option<String>,
+            #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
             broker: Option<NodeId>,
             all_brokers: bool,
             documentation: bool,
@@ -265,19 +268,20 @@ faces! {
         fn alter_configs(
             &self,
             py,
-            topic: Option<String>,
+            #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
             broker: Option<NodeId>,
             all_brokers: bool,
-            set: Option<&Bound<'_, PyDict>>,
-            delete: Option<Vec<String>>,
-            append: Option<&Bound<'_, PyDict>>,
-            subtract: Option<&Bound<'_, PyDict>>,
+            #[pyo3(from_py_with = arg::set)] set: Option<Config<'_>>,
+            #[pyo3(from_py_with = arg::delete)] delete: Option<Vec<String>>,
+            #[pyo3(from_py_with = arg::append)] append: Option<Config<'_>>,
+            #[pyo3(from_py_with = arg::subtract)] subtract: Option<Config<'_>>,
             validate_only: bool,
             group: Option<String>,
         ) -> Call {
             let resource = convert::config_resource(topic, group, broker, all_brokers)?;
-            let with = |dict: Option<&Bound<'_, PyDict>>, change: fn(String, String) -> Alteration| -> PyResult<Vec<_>> {
-                Ok(convert::configs(dict, None)?.into_iter().map(|(name, value)| change(name, value)).collect())
+            let with = |dict: Option<Config<'_>>, change: fn(String, String) -> Alteration| -> PyResult<Vec<_>> {
+                let pairs = convert::configs(dict.as_deref(), None)?;
+                Ok(pairs.into_iter().map(|(name, value)| change(name, value)).collect())
             };
             let mut changes = with(set, Alteration::Set)?;
             changes.extend(delete.unwrap_or_default().into_iter().map(Alteration::Delete));
@@ -307,12 +311,12 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// groups : list of str
+        /// groups : str or list of str
         ///
         /// Returns
         /// -------
         /// list of GroupDescription
-        fn describe_groups(&self, py, groups: Vec<String>) -> Call {
+        fn describe_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.describe_groups(&groups).await) }, |py, found| {
                 list(py, &found, |(_, one)| group(py, one))
@@ -323,7 +327,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// groups : list of str
+        /// groups : str or list of str
         ///
         /// Raises
         /// ------
@@ -331,7 +335,7 @@ faces! {
         ///     If a group has members.
         /// GroupIdNotFoundError
         ///     If there is no such group.
-        fn delete_groups(&self, py, groups: Vec<String>) -> Call {
+        fn delete_groups(&self, py, #[pyo3(from_py_with = arg::groups)] groups: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_groups(&groups).await) }, nothing))
         }
@@ -347,7 +351,7 @@ faces! {
         /// -------
         /// list of TransactionListing
         #[pyo3(signature = (states=None))]
-        fn list_transactions(&self, py, states: Option<Vec<String>>) -> Call {
+        fn list_transactions(&self, py, #[pyo3(from_py_with = arg::states)] states: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
             let asking = async move { admin.list_transactions(&states.unwrap_or_default(), &[]).await };
             Ok(Call::new(asking, |py, found| {
@@ -369,7 +373,7 @@ faces! {
         /// ------
         /// TransactionalIdNotFoundError
         ///     If there is no such id.
-        fn describe_transactions(&self, py, ids: Vec<String>) -> Call {
+        fn describe_transactions(&self, py, #[pyo3(from_py_with = arg::ids)] ids: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.describe_transactions(&ids).await) }, |py, found| {
                 list(py, &found, |(_, one)| transaction(py, one))
@@ -410,7 +414,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to CommittedOffset
         #[pyo3(signature = (group, partitions=None))]
-        fn list_offsets(&self, py, group: String, partitions: Option<Vec<Named>>) -> Call {
+        fn list_offsets(&self, py, group: String, partitions: Option<Partitions>) -> Call {
             let partitions = partitions.map(types::names);
             let admin = self.source()?.asker()?;
             let asking = async move { admin.group_offsets(&group, partitions.as_deref()).await };
@@ -447,7 +451,7 @@ faces! {
         /// ------
         /// GroupSubscribedToTopicError
         ///     If a member is subscribed to one of their topics.
-        fn delete_offsets(&self, py, group: String, partitions: Vec<Named>) -> Call {
+        fn delete_offsets(&self, py, group: String, partitions: Partitions) -> Call {
             let partitions = types::names(partitions);
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_group_offsets(&group, &partitions).await) }, nothing))
@@ -474,7 +478,7 @@ faces! {
         /// -------
         /// list of LogDir
         #[pyo3(signature = (brokers=None))]
-        fn describe_log_dirs(&self, py, brokers: Option<Vec<NodeId>>) -> Call {
+        fn describe_log_dirs(&self, py, #[pyo3(from_py_with = arg::brokers)] brokers: Option<Vec<NodeId>>) -> Call {
             let admin = self.source()?.asker()?;
             let asking = async move { all(admin.describe_log_dirs(&brokers.unwrap_or_default()).await) };
             Ok(Call::new(asking, |py, found| log_dirs(py, &found)))

@@ -12,7 +12,7 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::types::Named;
-use strandline_python_runtime::{convert, errors, types};
+use strandline_python_runtime::{arg, convert, errors, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
@@ -114,9 +114,9 @@ faces! {
         /// ----------
         /// dry_run : bool, default False
         ///     Whether to return the plan, and change nothing.
-        /// throttle : int, optional
+        /// throttle : int or str, optional
         ///     The limit for moves at each broker, in bytes per second. It is removed at the end.
-        /// timeout : float, optional
+        /// timeout : float, str or timedelta, optional
         ///     In seconds; by default there is no limit.
         /// progress : callable, optional
         ///     Gets a `MoveProgress` whenever that changes, on another thread. An exception interrupts the call.
@@ -144,8 +144,8 @@ faces! {
             &self,
             py,
             dry_run: bool,
-            throttle: Option<i64>,
-            timeout: Option<f64>,
+            #[pyo3(from_py_with = arg::throttle)] throttle: Option<i64>,
+            #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
             let (admin, moving) = (self.source()?.asker()?, Moving::new(dry_run, throttle, timeout, progress)?);
@@ -183,16 +183,17 @@ faces! {
         fn drain(
             &self,
             py,
-            brokers: &Bound<'_, PyAny>,
+            #[pyo3(from_py_with = arg::brokers)] brokers: Vec<NodeId>,
             keep_vote: bool,
             dry_run: bool,
-            throttle: Option<i64>,
-            timeout: Option<f64>,
+            #[pyo3(from_py_with = arg::throttle)] throttle: Option<i64>,
+            #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
-            let ids: Vec<NodeId> = if convert::is_integer(brokers)? { vec![brokers.extract()?] } else { brokers.extract()? };
             let (admin, moving) = (self.source()?.asker()?, Moving::new(dry_run, throttle, timeout, progress)?);
-            Ok(moving.call(|options| async move { admin.drain(&ids, keep_vote, &options).await.map_err(errors::client) }))
+            Ok(moving.call(|options| async move {
+                admin.drain(&brokers, keep_vote, &options).await.map_err(errors::client)
+            }))
         }
 
         /// Move partitions to the given brokers, and wait until no move is in progress.
@@ -218,8 +219,8 @@ faces! {
             py,
             targets: HashMap<Named, Vec<NodeId>>,
             dry_run: bool,
-            throttle: Option<i64>,
-            timeout: Option<f64>,
+            #[pyo3(from_py_with = arg::throttle)] throttle: Option<i64>,
+            #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
             progress: Option<&Bound<'_, PyAny>>,
         ) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();

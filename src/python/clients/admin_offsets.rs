@@ -8,7 +8,7 @@ use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::types;
-use strandline_python_runtime::types::Named;
+use strandline_python_runtime::types::{Named, Partitions};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::all;
@@ -36,7 +36,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn earliest_offsets(&self, py, partitions: Vec<Named>) -> Call {
+        fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
@@ -45,7 +45,7 @@ faces! {
         /// Parameters
         /// ----------
         /// partitions : list of TopicPartition
-        fn latest_offsets(&self, py, partitions: Vec<Named>) -> Call {
+        fn latest_offsets(&self, py, partitions: Partitions) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 

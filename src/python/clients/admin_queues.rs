@@ -6,7 +6,7 @@ use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_config::Scope;
 use strandline_python_runtime::call::{Call, faces};
-use strandline_python_runtime::{errors, types};
+use strandline_python_runtime::{arg, errors, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 
@@ -52,7 +52,7 @@ faces! {
         /// Returns
         /// -------
         /// Redriven
-        fn redrive(&self, py, group: String, dead_letter: String) -> Call {
+        fn redrive(&self, py, group: String, #[pyo3(from_py_with = arg::dead_letter)] dead_letter: String) -> Call {
             let (source, id) = (self.source()?, redrive::progress_group(&group));
             let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, Scope::Consumer, None, None, &own)?;

@@ -4,7 +4,6 @@
 //! [`Cluster`]: crate::cluster::Cluster
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
@@ -17,8 +16,9 @@ use strandline_python_records::queue;
 use strandline_python_runtime::call::{Call, nothing};
 use strandline_python_runtime::closing::Ending;
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::kinds::Topics;
 use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Home, convert};
+use strandline_python_runtime::{Home, arg, convert, kinds};
 use strandline_python_source::settings::Config;
 use strandline_python_source::{CLOSE_CLIENTS, Reduced, Source, SourceHandle, store_keys};
 
@@ -106,7 +106,7 @@ fn registry_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
 /// Returns the config keys of an object store from the forms that Python callers use.
 fn store_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     let Ok(dict) = given.cast::<PyDict>() else {
-        return store_keys::client_keys(&given.extract::<PathBuf>()?.to_string_lossy(), []);
+        return store_keys::client_keys(&kinds::path("store", given)?.to_string_lossy(), []);
     };
     let mut options: BTreeMap<String, String> = dict.extract()?;
     match options.remove("url") {

@@ -7,7 +7,7 @@ use strandline_admin::delegation_tokens::DelegationToken;
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_python_runtime::call::{Call, faces};
-use strandline_python_runtime::{convert, types};
+use strandline_python_runtime::{arg, convert, types};
 use strandline_python_source::time::LAST;
 use strandline_security::Secret;
 
@@ -62,7 +62,7 @@ faces! {
         fn create_delegation_token(
             &self,
             py,
-            renewers: Option<Vec<String>>,
+            #[pyo3(from_py_with = arg::renewers)] renewers: Option<Vec<String>>,
             owner: Option<String>,
             max_lifetime: Option<Bound<'_, PyAny>>,
         ) -> Call {
@@ -147,7 +147,11 @@ faces! {
         /// DelegationTokenRequestNotAllowedError, DelegationTokenAuthDisabledError
         ///     As in `create_delegation_token`.
         #[pyo3(signature = (owners=None))]
-        fn describe_delegation_tokens(&self, py, owners: Option<Vec<String>>) -> Call {
+        fn describe_delegation_tokens(
+            &self,
+            py,
+            #[pyo3(from_py_with = arg::owners)] owners: Option<Vec<String>>,
+        ) -> Call {
             let owners = owners.map(principals).transpose()?;
             let admin = self.source()?.asker()?;
             let asking = async move { admin.describe_delegation_tokens(owners.as_deref()).await };

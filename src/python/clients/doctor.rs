@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use strandline_admin::doctor::{Question, examine};
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::types;
+use strandline_python_runtime::{arg, types};
 use strandline_python_source::Source;
 
 use crate::clients::admin::{Admin, AsyncAdmin};
@@ -38,7 +38,12 @@ impl Admin {
     /// -------
     /// Diagnosis
     #[pyo3(signature = (topic=None, group=None))]
-    fn doctor(&self, py: Python<'_>, topic: Option<String>, group: Option<String>) -> PyResult<Py<PyAny>> {
+    fn doctor(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+        group: Option<String>,
+    ) -> PyResult<Py<PyAny>> {
         examination(self.0.source()?, topic, group)?.wait(py)
     }
 }
@@ -56,7 +61,11 @@ impl AsyncAdmin {
     /// -------
     /// Diagnosis
     #[pyo3(signature = (topic=None, group=None))]
-    fn doctor(slf: &Bound<'_, Self>, topic: Option<String>, group: Option<String>) -> PyResult<Coroutine> {
+    fn doctor(
+        slf: &Bound<'_, Self>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+        group: Option<String>,
+    ) -> PyResult<Coroutine> {
         Ok(examination(slf.get().0.source()?, topic, group)?.later("AsyncAdmin.doctor", slf))
     }
 }

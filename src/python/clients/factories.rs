@@ -17,33 +17,34 @@ macro_rules! creates_clients {
             /// config, **configs
             ///     Kafka's topic keys, as keywords with underscores (`retention_ms=60_000`), or with dots in the dict
             ///     `config`.
+            /// exist_ok : bool, default False
+            ///     If the topic exists, return it as it is, whatever its partitions and configs are.
             ///
             /// Raises
             /// ------
             /// TopicAlreadyExistsError
-            ///     If there is a topic with this name.
+            ///     If there is a topic with this name, unless `exist_ok`.
             /// InvalidTopicError
             ///     If the name is invalid.
             /// InvalidConfigError
             ///     If a key is unknown or a value is invalid.
-            #[pyo3(signature = (name, partitions=1, replication_factor=None, config=None, **configs))]
+            #[pyo3(signature = (
+                        name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs
+                    ))]
+            #[allow(clippy::too_many_arguments)]
             fn create_topic(
                 &self,
                 py: Python<'_>,
-                name: &str,
+                #[pyo3(from_py_with = arg::topic_name)] name: String,
                 partitions: i32,
                 replication_factor: Option<i16>,
-                config: Option<&Bound<'_, PyDict>>,
+                config: Option<Config<'_>>,
+                exist_ok: bool,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Py<PyAny>> {
-                new_topics::create(
-                    py,
-                    self.source()?,
-                    name,
-                    partitions,
-                    replication_factor,
-                    convert::configs(config, configs)?,
-                )
+                let configs = convert::configs(config.as_deref(), configs)?;
+                let topics = [(name, partitions)];
+                new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)?.wait(py)
             }
 
             /// Return a topic by its name; sends no request yet.
@@ -51,8 +52,8 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// name : str
-            fn topic(&self, name: &str) -> PyResult<Topic> {
-                Ok(Topic::new(self.source()?, name))
+            fn topic(&self, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<Topic> {
+                Ok(Topic::new(self.source()?, &name))
             }
 
             /// Compare this cluster with another one, and return what differs: topics, configs, committed offsets, records.
@@ -63,7 +64,7 @@ macro_rules! creates_clients {
             /// Parameters
             /// ----------
             /// other : Cluster or Client
-            /// topics : list of str, optional
+            /// topics : str, Topic or list of those, optional
             ///     The topics to compare; by default all but internal ones.
             /// limit : int, default 10000
             ///     The largest number of differences to return.
@@ -96,9 +97,9 @@ macro_rules! creates_clients {
                 &self,
                 py: Python<'py>,
                 other: &Bound<'py, PyAny>,
-                topics: Option<Vec<String>>,
+                #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
                 limit: usize,
-                ignore: Option<Vec<String>>,
+                #[pyo3(from_py_with = arg::ignore)] ignore: Option<Vec<String>>,
                 by: &str,
             ) -> PyResult<Bound<'py, PyAny>> {
                 diff::diff(py, self.source()?, other, diff::diff_options(topics, limit, ignore, by)?)
@@ -168,7 +169,7 @@ macro_rules! creates_clients {
             ///
             /// Parameters
             /// ----------
-            /// *topics : str
+            /// *topics : str, Topic or list of those
             ///     Without topics, call `subscribe` or `assign` before reading.
             /// group_id : str, optional
             ///     The group that shares the partitions; by default the consumer reads all of them.
@@ -188,24 +189,22 @@ macro_rules! creates_clients {
             fn consumer(
                 &self,
                 py: Python<'_>,
-                topics: Vec<String>,
+                topics: Topics,
                 group_id: Option<&str>,
                 stop_at_end: bool,
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Consumer> {
-                Consumer::make(
-                    py,
-                    self.source()?,
-                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
-                )
+                let (topics, config) = (topics.0, config.as_deref());
+                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: configs };
+                Consumer::make(py, self.source()?, wanted)
             }
 
             /// Create a queue: a member of a share group, which gets the topics' messages one by one; see `Queue`.
             ///
             /// Parameters
             /// ----------
-            /// *topics : str
+            /// *topics : str, Topic or list of those
             /// group_id : str
             ///     The group whose members share the messages. Each message is with one member at a time.
             /// acknowledgement : {"explicit", "implicit"}, default "implicit"
@@ -216,7 +215,7 @@ macro_rules! creates_clients {
             ///     Where the group begins: `"earliest"`, `"latest"`, or Kafka's `"by_duration:PT1H"` for the messages of
             ///     the last hour. It becomes a config of the group. By default the group keeps its own, and a group
             ///     without one begins at the earliest message.
-            /// idle_timeout : float, optional
+            /// idle_timeout : float, str or timedelta, optional
             ///     Loops and `run` end if no message arrives for this many seconds. By default they wait for ever.
             /// config, **configs
             ///     Keys that all clients have, as in `connect`.
@@ -230,17 +229,17 @@ macro_rules! creates_clients {
             fn queue<'py>(
                 &self,
                 py: Python<'py>,
-                topics: Vec<String>,
+                topics: Topics,
                 group_id: &str,
                 acknowledgement: &str,
                 auto_offset_reset: Option<String>,
-                idle_timeout: Option<f64>,
+                #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let start = auto_offset_reset;
                 let wanted = queue::QueueSpec {
-                    topics,
+                    topics: topics.0,
                     group_id,
                     acknowledgement,
                     start,
@@ -262,17 +261,17 @@ macro_rules! creates_clients {
             fn async_queue<'py>(
                 &self,
                 py: Python<'py>,
-                topics: Vec<String>,
+                topics: Topics,
                 group_id: &str,
                 acknowledgement: &str,
                 auto_offset_reset: Option<String>,
-                idle_timeout: Option<f64>,
+                #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let start = auto_offset_reset;
                 let wanted = queue::QueueSpec {
-                    topics,
+                    topics: topics.0,
                     group_id,
                     acknowledgement,
                     start,
@@ -348,17 +347,15 @@ macro_rules! creates_clients {
             fn async_consumer(
                 &self,
                 py: Python<'_>,
-                topics: Vec<String>,
+                topics: Topics,
                 group_id: Option<&str>,
                 stop_at_end: bool,
                 config: Option<Config<'_>>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<AsyncConsumer> {
-                AsyncConsumer::make(
-                    py,
-                    self.source()?,
-                    ConsumerSpec { topics, group_id, stop_at_end, config: config.as_deref(), keywords: configs },
-                )
+                let (topics, config) = (topics.0, config.as_deref());
+                let wanted = ConsumerSpec { topics, group_id, stop_at_end, config, keywords: configs };
+                AsyncConsumer::make(py, self.source()?, wanted)
             }
 
             /// Find out why a client reads or writes nothing. This takes a second or two, and at most about 20.
@@ -368,7 +365,7 @@ macro_rules! creates_clients {
             ///
             /// Parameters
             /// ----------
-            /// topic : str, optional
+            /// topic : str or Topic, optional
             ///     Also check this topic: whether it exists, has records, and has an open transaction.
             /// group : str, optional
             ///     Also check this consumer group: its members, its offsets and its lag, and the topics that it reads.
@@ -386,7 +383,12 @@ macro_rules! creates_clients {
             /// ...     cluster.doctor(topic="flihgts").findings[0].text
             /// 'Topic flihgts does not exist: did you mean flights?'
             #[pyo3(signature = (topic=None, group=None))]
-            fn doctor(&self, py: Python<'_>, topic: Option<String>, group: Option<String>) -> PyResult<Py<PyAny>> {
+            fn doctor(
+                &self,
+                py: Python<'_>,
+                #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
+                group: Option<String>,
+            ) -> PyResult<Py<PyAny>> {
                 doctor::examination(self.source()?, topic, group)?.wait(py)
             }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use strandline_admin::topics::NewTopic;
+use strandline_client::ClientError;
+use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::Call;
 use strandline_python_source::Source;
 
-use crate::clients::described::all;
 use crate::clients::topic::Topic;
 
 /// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
@@ -19,6 +20,7 @@ pub(crate) fn create_topics(
     topics: impl IntoIterator<Item = (String, i32)>,
     replication_factor: Option<i16>,
     configs: Vec<(String, String)>,
+    exist_ok: bool,
     alone: bool,
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
@@ -31,28 +33,22 @@ pub(crate) fn create_topics(
     let (admin, source) = (source.asker()?, source.clone());
     let brokers = source.brokers().cloned();
     let making = async move {
-        all(match brokers {
+        let each = match brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
-        })
+        }?;
+        let is_accepted = |error: &ClientError| exist_ok && error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS);
+        let names = each.into_iter().map(|(name, created)| match created {
+            Err(error) if !is_accepted(&error) => Err(error),
+            _ => Ok(name),
+        });
+        names.collect::<Result<Vec<_>, ClientError>>()
     };
     Ok(Call::new(making, move |py, made| {
-        let mut made = made.into_iter().map(|(name, _)| Topic::new(&source, &name));
+        let mut made = made.into_iter().map(|name| Topic::new(&source, &name));
         match made.next() {
             Some(first) if alone => Ok(Py::new(py, first)?.into_any()),
             first => Ok(PyList::new(py, first.into_iter().chain(made).collect::<Vec<_>>())?.into_any().unbind()),
         }
     }))
-}
-
-/// Creates one topic.
-pub(crate) fn create(
-    py: Python<'_>,
-    source: &Arc<Source>,
-    name: &str,
-    partitions: i32,
-    replication_factor: Option<i16>,
-    configs: Vec<(String, String)>,
-) -> PyResult<Py<PyAny>> {
-    create_topics(source, [(name.to_owned(), partitions)], replication_factor, configs, true)?.wait(py)
 }

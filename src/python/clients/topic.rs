@@ -15,7 +15,7 @@ use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors, types};
+use strandline_python_runtime::{Home, arg, convert, errors, types};
 use strandline_python_source::{Reduced, Source, reduced};
 use strandline_python_tables::origin::Origin;
 use strandline_python_tables::scan::ScanArguments;
@@ -279,7 +279,7 @@ impl Topic {
     ///     in an empty topic, from the first batch.
     /// batch_rows : int, default 65536
     ///     A batch is returned when it has this number of rows, or is large (about 32 MiB), or `max_wait` is over.
-    /// max_wait : float, default 1.0
+    /// max_wait : float, str or timedelta, default 1.0
     ///     The longest wait after the first record of a batch, in seconds; 0 returns what is available.
     /// group_id : str, optional
     ///     Makes the stream a member of this group, which assigns the partitions. It starts at the committed offsets,
@@ -328,7 +328,7 @@ impl Topic {
         &self,
         py: Python<'py>,
         start: Option<&Bound<'py, PyAny>>,
-        partitions: Option<Vec<i32>>,
+        #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
         columns: Option<&Bound<'py, PyAny>>,
         headers: bool,
         key: &str,
@@ -337,7 +337,7 @@ impl Topic {
         binary: &str,
         errors: &str,
         batch_rows: Option<usize>,
-        max_wait: Option<f64>,
+        #[pyo3(from_py_with = arg::max_wait)] max_wait: Option<f64>,
         group_id: Option<&str>,
         commit: bool,
         isolation: &str,

@@ -1,6 +1,5 @@
 //! The calls of the admin client on users and quotas, and the named tuples `User` and `Quota` of `types.py`.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use pyo3::exceptions::PyTypeError;
@@ -8,7 +7,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_admin::quotas::QuotaEntity;
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::{errors, types};
+use strandline_python_runtime::kinds::Config;
+use strandline_python_runtime::{arg, errors, kinds, types};
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 
@@ -22,7 +22,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// names : list of str, optional
+        /// names : str or list of str, optional
         ///     By default all.
         ///
         /// Returns
@@ -36,7 +36,7 @@ faces! {
         /// ClusterAuthorizationFailedError
         ///     If the user of this client lacks DESCRIBE on the cluster.
         #[pyo3(signature = (names=None))]
-        fn describe_users(&self, py, names: Option<Vec<String>>) -> Call {
+        fn describe_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Option<Vec<String>>) -> Call {
             let admin = self.source()?.asker()?;
             let asking = async move { all(admin.describe_users(&names.unwrap_or_default()).await) };
             Ok(Call::new(asking, |py, found| {
@@ -82,7 +82,7 @@ faces! {
             py,
             user: String,
             password: String,
-            mechanisms: Option<Vec<String>>,
+            #[pyo3(from_py_with = arg::mechanisms)] mechanisms: Option<Vec<String>>,
             iterations: Option<NonZeroU32>,
         ) -> Call {
             let password = Secret::new(password);
@@ -99,7 +99,7 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// names : list of str
+        /// names : str or list of str
         ///
         /// Raises
         /// ------
@@ -107,7 +107,7 @@ faces! {
         ///     If there is no such user.
         /// ClusterAuthorizationFailedError
         ///     If the user of this client lacks ALTER on the cluster.
-        fn delete_users(&self, py, names: Vec<String>) -> Call {
+        fn delete_users(&self, py, #[pyo3(from_py_with = arg::names)] names: Vec<String>) -> Call {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.delete_users(&names).await) }, nothing))
         }
@@ -177,16 +177,21 @@ faces! {
             user: Option<String>,
             client_id: Option<String>,
             ip: Option<String>,
-            set: Option<BTreeMap<String, f64>>,
-            delete: Option<Vec<String>>,
+            #[pyo3(from_py_with = arg::set)] set: Option<Config<'_>>,
+            #[pyo3(from_py_with = arg::delete)] delete: Option<Vec<String>>,
             validate_only: bool,
         ) -> Call {
             let entity = QuotaEntity { user, client_id, ip };
             if entity == QuotaEntity::default() {
                 return Err(PyTypeError::new_err("name whose quota: user=NAME, client_id=ID or ip=ADDRESS"));
             }
-            let set = set.into_iter().flatten().map(|(limit, value)| (limit, Some(value)));
-            let limits: Vec<_> = set.chain(delete.into_iter().flatten().map(|limit| (limit, None))).collect();
+            let mut limits = Vec::new();
+            for (limit, value) in set.as_deref().into_iter().flatten() {
+                let limit: String = limit.extract()?;
+                let value = value.extract::<f64>().or_else(|_| kinds::size(&limit, &value).map(|bytes| bytes as f64))?;
+                limits.push((limit, Some(value)));
+            }
+            limits.extend(delete.into_iter().flatten().map(|limit| (limit, None)));
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, validate_only).await }, nothing))
         }

@@ -10,7 +10,7 @@ use strandline_cluster::{BrokerState, Links, LocalError};
 use strandline_common::ids::NodeId;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::{Home, call, convert, errors};
+use strandline_python_runtime::{Home, arg, call, convert, errors};
 use strandline_python_source::brokers::Brokers;
 
 use crate::cluster::request_fault::RequestFault;
@@ -168,7 +168,7 @@ impl Broker {
     ///     Kafka's name of the error, or its code.
     /// times : int, optional
     ///     The number of requests to refuse; by default all.
-    /// topic : str, optional
+    /// topic : str or Topic, optional
     ///     Refuse only the part of a request that concerns this topic, and execute the rest. A fetch request concerns a
     ///     topic if its response has data of it.
     /// client_id : str, optional
@@ -206,7 +206,7 @@ impl Broker {
         api: &str,
         error: &Bound<'_, PyAny>,
         times: Option<u64>,
-        topic: Option<String>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         client_id: Option<String>,
     ) -> PyResult<RequestFault> {
         RequestFault::new(py, self.open()?, api, error, times, (topic, client_id))
@@ -216,7 +216,7 @@ impl Broker {
     ///
     /// Parameters
     /// ----------
-    /// timeout : float, default 30.0
+    /// timeout : float, str or timedelta, default 30.0
     ///     In seconds.
     ///
     /// Raises
@@ -224,7 +224,7 @@ impl Broker {
     /// TimeoutError
     ///     After `timeout`.
     #[pyo3(signature = (timeout=30.0))]
-    fn wait_down(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
+    fn wait_down(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         let (brokers, id) = self.open()?;
         let brokers = brokers.clone();
@@ -344,9 +344,9 @@ impl Network {
     ///
     /// Parameters
     /// ----------
-    /// seconds : float
+    /// seconds : float, str or timedelta
     ///     0 ends the delay.
-    fn delay(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
+    fn delay(&self, py: Python<'_>, #[pyo3(from_py_with = arg::seconds)] seconds: f64) -> PyResult<()> {
         let delay = convert::timeout(Some(seconds))?.unwrap_or(Duration::ZERO);
         self.change(py, move |links| links.delay(delay))
     }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
+use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyFloat, PyInt, PyString};
-use strandline_common::clock::{Clock as _, duration_millis};
+use strandline_common::clock::Clock as _;
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::{Home, convert, errors, kinds};
 use strandline_python_source::brokers::Brokers;
 use strandline_python_source::time::{LAST, Time};
 
@@ -96,28 +95,11 @@ impl Clock {
     }
 }
 
-/// Parses a duration from Python: the argument `name`.
+/// Returns the duration in the argument `name`, rounded to the milliseconds of the cluster's time.
 pub(crate) fn length(name: &str, given: &Bound<'_, PyAny>) -> PyResult<Duration> {
-    let given = &convert::plain(given)?;
-    let refused = || {
-        let shown = given.repr().map_or_else(|_| "?".to_owned(), |shown| shown.to_string());
-        format!(
-            "{name} is {shown}: it must be like '90s', '15m', '12h' or '7d', seconds, or a timedelta, and not below 0"
-        )
-    };
-    let wrong = || PyValueError::new_err(refused());
-    let seconds = if let Ok(text) = given.cast::<PyString>() {
-        duration_millis(text.to_str()?).ok_or_else(wrong)? / 1000.0
-    } else if (given.is_instance_of::<PyInt>() && !given.is_instance_of::<PyBool>())
-        || given.is_instance_of::<PyFloat>()
-    {
-        given.extract::<f64>()?
-    } else if given.is_instance(&given.py().import("datetime")?.getattr("timedelta")?)? {
-        given.call_method0("total_seconds")?.extract()?
-    } else {
-        return Err(PyTypeError::new_err(refused()));
-    };
-    // The cluster's time has a resolution of one millisecond.
-    let millis = (seconds * 1000.0).round();
-    if (0.0..=LAST as f64).contains(&millis) { Ok(Duration::from_millis(millis as u64)) } else { Err(wrong()) }
+    let millis = (kinds::duration(name, given)?.as_secs_f64() * 1000.0).round();
+    if millis > LAST as f64 {
+        return Err(kinds::refused(name, given, "a duration that ends before the year 10000"));
+    }
+    Ok(Duration::from_millis(millis as u64))
 }

@@ -8,8 +8,8 @@ use strandline_cluster::{ForkOptions, LocalError};
 use strandline_common::clock::{Clock as _, ManualClock};
 use strandline_log::fs::RealFs;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::errors;
 use strandline_python_runtime::errors::local;
+use strandline_python_runtime::{arg, errors};
 use strandline_python_source::Source;
 use strandline_python_source::brokers::Brokers;
 use strandline_python_source::temporary::TemporaryDir;
@@ -49,7 +49,7 @@ impl Cluster {
     ///     A new folder for the data of the copy. It should be on the volume of this cluster's data, because files are
     ///     copied otherwise. By default it is a temporary folder that is deleted when the copy is closed, together with
     ///     what the copy has written to the object store.
-    /// topics : list of str, optional
+    /// topics : str, Topic or list of those, optional
     ///     The topics to copy; by default all. Groups, users and permissions are always copied.
     ///
     /// Returns
@@ -77,7 +77,12 @@ impl Cluster {
     /// ...         print(copy.topic("flights").record_count, topic.record_count)
     /// 2 1
     #[pyo3(signature = (data_dir=None, *, topics=None))]
-    fn fork(&self, py: Python<'_>, data_dir: Option<PathBuf>, topics: Option<Vec<String>>) -> PyResult<Cluster> {
+    fn fork(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::data_dir)] data_dir: Option<PathBuf>,
+        #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
+    ) -> PyResult<Cluster> {
         let brokers = self.running()?;
         let time = match brokers.time() {
             Time::System => Time::System,

@@ -9,7 +9,7 @@ use pyo3::types::PyList;
 use strandline_broker::{Interruption, LoggedRequest, Release, RequestPart, Selection};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::errors;
+use strandline_python_runtime::{arg, errors};
 
 use crate::cluster::Cluster;
 use crate::cluster::broker::Broker;
@@ -48,7 +48,7 @@ impl Broker {
     ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
     /// times : int, optional
     ///     The number of requests; by default all.
-    /// topic : str, optional
+    /// topic : str or Topic, optional
     ///     Only requests that name this topic. The fault applies to the whole request.
     /// client_id : str, optional
     ///     Only requests of this client.
@@ -83,7 +83,7 @@ impl Broker {
         py: Python<'_>,
         api: &str,
         times: Option<u64>,
-        topic: Option<String>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         client_id: Option<String>,
         partition: Option<i32>,
         min_offset: Option<i64>,
@@ -105,7 +105,7 @@ impl Broker {
     /// ----------
     /// api : str
     ///     Kafka's name of the API: "Produce", "OffsetCommit", ...
-    /// seconds : float
+    /// seconds : float, str or timedelta
     ///     The delay of each request, by the system clock.
     /// times, topic, client_id, partition, min_offset, skip
     ///     Select the requests, as in `hold_requests`.
@@ -119,9 +119,9 @@ impl Broker {
         &self,
         py: Python<'_>,
         api: &str,
-        seconds: f64,
+        #[pyo3(from_py_with = arg::seconds)] seconds: f64,
         times: Option<u64>,
-        topic: Option<String>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         client_id: Option<String>,
         partition: Option<i32>,
         min_offset: Option<i64>,
@@ -159,7 +159,7 @@ impl Broker {
         py: Python<'_>,
         api: &str,
         times: Option<u64>,
-        topic: Option<String>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         client_id: Option<String>,
         partition: Option<i32>,
         min_offset: Option<i64>,
@@ -196,7 +196,7 @@ impl Broker {
         py: Python<'_>,
         api: &str,
         times: Option<u64>,
-        topic: Option<String>,
+        #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         client_id: Option<String>,
         partition: Option<i32>,
         min_offset: Option<i64>,

@@ -32,7 +32,8 @@ use strandline_python_runtime::call::Call;
 use strandline_python_runtime::closing::Ending;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors::local;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::kinds::Topics;
+use strandline_python_runtime::{Home, arg, convert, errors};
 use strandline_python_source::brokers::Brokers;
 use strandline_python_source::settings::Config;
 use strandline_python_source::temporary::TemporaryDir;
@@ -187,7 +188,7 @@ impl Cluster {
     #[allow(clippy::too_many_arguments)]
     fn new(
         py: Python<'_>,
-        data_dir: Option<PathBuf>,
+        #[pyo3(from_py_with = arg::data_dir)] data_dir: Option<PathBuf>,
         brokers: u32,
         isolation: &str,
         listen: &str,
@@ -197,8 +198,8 @@ impl Cluster {
         acls: Option<Vec<AclArgument>>,
         schema_registry: bool,
         iceberg: bool,
-        from_snapshot: Option<PathBuf>,
-        config: Option<&Bound<'_, PyDict>>,
+        #[pyo3(from_py_with = arg::from_snapshot)] from_snapshot: Option<PathBuf>,
+        config: Option<Config<'_>>,
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Cluster> {
         if brokers == 0 || brokers > MAX_BROKERS {
@@ -234,7 +235,7 @@ impl Cluster {
         if iceberg {
             settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
         }
-        for (key, value) in convert::configs(config, configs)? {
+        for (key, value) in convert::configs(config.as_deref(), configs)? {
             if brokers > 1 && OF_EACH.contains(&key.as_str()) {
                 let sentence = format!("{key} is each broker's own: with brokers={brokers} the cluster gives it");
                 return Err(errors::invalid(sentence));
@@ -474,7 +475,7 @@ impl Cluster {
     ///
     /// Parameters
     /// ----------
-    /// timeout : float, default 30.0
+    /// timeout : float, str or timedelta, default 30.0
     ///     In seconds.
     ///
     /// Raises
@@ -482,7 +483,7 @@ impl Cluster {
     /// TimeoutError
     ///     After `timeout`, with the conditions that do not hold.
     #[pyo3(signature = (timeout=30.0))]
-    fn wait_healthy(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
+    fn wait_healthy(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
         let brokers = self.inner.get()?.0.clone();
@@ -493,11 +494,11 @@ impl Cluster {
     ///
     /// Parameters
     /// ----------
-    /// topic : str
+    /// topic : str or Topic
     /// partition : int, default 0
     /// not_in : set of int, optional
     ///     Node ids that do not count, such as that of the previous leader.
-    /// timeout : float, default 30.0
+    /// timeout : float, str or timedelta, default 30.0
     ///     In seconds.
     ///
     /// Raises
@@ -521,10 +522,10 @@ impl Cluster {
     fn wait_leader(
         &self,
         py: Python<'_>,
-        topic: String,
+        #[pyo3(from_py_with = arg::topic)] topic: String,
         partition: i32,
         not_in: Option<BTreeSet<NodeId>>,
-        timeout: f64,
+        #[pyo3(from_py_with = arg::timeout)] timeout: f64,
     ) -> PyResult<NodeId> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
@@ -537,8 +538,8 @@ impl Cluster {
     ///
     /// Parameters
     /// ----------
-    /// topic : str
-    /// timeout : float, default 30.0
+    /// topic : str or Topic
+    /// timeout : float, str or timedelta, default 30.0
     ///     In seconds.
     ///
     /// Raises
@@ -546,7 +547,12 @@ impl Cluster {
     /// TimeoutError
     ///     After `timeout`.
     #[pyo3(signature = (topic, timeout=30.0))]
-    fn wait_in_sync(&self, py: Python<'_>, topic: String, timeout: f64) -> PyResult<()> {
+    fn wait_in_sync(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::topic)] topic: String,
+        #[pyo3(from_py_with = arg::timeout)] timeout: f64,
+    ) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
         let brokers = self.inner.get()?.0.clone();

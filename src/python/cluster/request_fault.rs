@@ -11,7 +11,7 @@ use strandline_cluster::{InterruptedRequests, RefusedRequests};
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::{Home, arg, convert, errors};
 use strandline_python_source::brokers::Brokers;
 
 /// An injected fault: requests that one broker refuses, holds or delays, or whose responses it holds or loses.
@@ -138,7 +138,7 @@ impl RequestFault {
     ///
     /// Parameters
     /// ----------
-    /// timeout : float, default 30.0
+    /// timeout : float, str or timedelta, default 30.0
     ///     In seconds.
     ///
     /// Raises
@@ -148,7 +148,7 @@ impl RequestFault {
     /// RuntimeError
     ///     If the fault was ended, or the broker was restarted since.
     #[pyo3(signature = (timeout=30.0))]
-    fn wait(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
+    fn wait(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         let (brokers, id, fault) = self.open()?;
         let local = brokers.local().clone();

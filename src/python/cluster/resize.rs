@@ -4,7 +4,8 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_common::ids::NodeId;
-use strandline_python_runtime::{self as runtime, convert, errors};
+use strandline_python_runtime::kinds::Config;
+use strandline_python_runtime::{self as runtime, arg, convert, errors};
 
 use crate::clients::admin_moves::Moving;
 use crate::cluster::broker::Broker;
@@ -43,10 +44,11 @@ impl Cluster {
     fn add_broker(
         &self,
         py: Python<'_>,
-        config: Option<&Bound<'_, PyDict>>,
+        config: Option<Config<'_>>,
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Broker> {
-        let (brokers, admin, configs) = (self.running()?, self.source()?.asker()?, convert::configs(config, configs)?);
+        let (brokers, admin, configs) =
+            (self.running()?, self.source()?.asker()?, convert::configs(config.as_deref(), configs)?);
         if let Some((key, _)) = configs.iter().find(|(key, _)| OF_EACH.contains(&key.as_str())) {
             return Err(errors::invalid(format!("{key} is each broker's own: the cluster gives it")));
         }
@@ -71,7 +73,7 @@ impl Cluster {
     ///     The broker's node id.
     /// throttle, progress
     ///     As in `Admin.balance`.
-    /// timeout : float or None, default 300.0
+    /// timeout : float, str, timedelta or None, default 300.0
     ///     In seconds. The same call continues after a timeout.
     ///
     /// Returns
@@ -92,8 +94,8 @@ impl Cluster {
         &self,
         py: Python<'_>,
         broker: NodeId,
-        throttle: Option<i64>,
-        timeout: Option<f64>,
+        #[pyo3(from_py_with = arg::throttle)] throttle: Option<i64>,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
         progress: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
         let (local, admin) = (self.running()?.local().clone(), self.source()?.asker()?);

@@ -10,8 +10,8 @@ use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::convert::header_pairs;
-use strandline_python_runtime::errors;
 use strandline_python_runtime::errors::local;
+use strandline_python_runtime::{arg, errors};
 use strandline_python_source as source;
 use strandline_record::Content;
 use strandline_snapshot::{FetchedError, Mask, fetch_snapshot};
@@ -69,7 +69,7 @@ impl Cluster {
     ///     A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced when the new one is
     ///     complete. A folder on the volume of the data shares the files of closed segments. On another volume they are
     ///     copied, except for those that the older snapshot has.
-    /// topics : list of str, optional
+    /// topics : str, Topic or list of those, optional
     ///     The topics to copy; by default all.
     ///
     /// Examples
@@ -85,7 +85,12 @@ impl Cluster {
     /// ...     cluster.topic("flights").record_count
     /// 1
     #[pyo3(signature = (path, *, topics=None))]
-    fn snapshot(&self, py: Python<'_>, path: PathBuf, topics: Option<Vec<String>>) -> PyResult<()> {
+    fn snapshot(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::path)] path: PathBuf,
+        #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
+    ) -> PyResult<()> {
         let brokers = self.running()?;
         let writing = async move { brokers.local().snapshot(&path, topics.as_deref()).await };
         runtime::wait(py, writing)?.map(drop).map_err(local)
@@ -105,7 +110,7 @@ impl Client {
     /// ----------
     /// path : path-like
     ///     A new folder, or a file whose name ends in `.tar.zst`. An older snapshot there is replaced.
-    /// topics : list of str, optional
+    /// topics : str, Topic or list of those, optional
     ///     The topics to copy; by default all but internal ones.
     /// mask : list of str or callable, optional
     ///     What replaces personal details on the way. Names are those of fields of JSON values, as in `"card.number"`;
@@ -135,8 +140,8 @@ impl Client {
     fn snapshot(
         &self,
         py: Python<'_>,
-        path: PathBuf,
-        topics: Option<Vec<String>>,
+        #[pyo3(from_py_with = arg::path)] path: PathBuf,
+        #[pyo3(from_py_with = arg::topics)] topics: Option<Vec<String>>,
         mask: Option<Bound<'_, PyAny>>,
     ) -> PyResult<()> {
         let admin = self.source()?.asker()?;

@@ -275,8 +275,6 @@ def test_invalid_arguments_are_refused_with_a_hint(cluster: sl.Cluster, topic: s
         for most in (0, -1):
             with pytest.raises(ValueError, match=f"max_records is {most}: it must be at least 1"):
                 consumer.poll(most)
-        with pytest.raises(TypeError, match=r"topics is a str: it must be a list of names, as in \['flights'\]"):
-            consumer.subscribe("flights")  # type: ignore[arg-type]
         with pytest.raises(ValueError, match="unclosed character class") as raised:
             consumer.subscribe(pattern="[")
         assert "^" not in str(raised.value).splitlines()[1]

@@ -43,7 +43,7 @@ def test_keys_and_values_are_bytes_str_buffers_or_none(cluster: sl.Cluster, topi
         producer.send(topic.name, bytearray(b"array"), key=memoryview(b"xview")[1:])
         producer.send(topic.name)
         producer.send(topic.name, b"")
-        for wrong in (5, 1.5, [1, 2], object()):
+        for wrong in (5, 1.5, (1, 2), object()):
             with pytest.raises(TypeError, match="it must be bytes"):
                 producer.send(topic.name, wrong)  # type: ignore[arg-type]
     assert [(message.key, message.value) for message in read(cluster, topic)] == [

@@ -1,0 +1,285 @@
+//! One converter for each kind of argument. Each takes the name of the parameter for its error.
+//!
+//! | kind | what it takes |
+//! |---|---|
+//! | duration | seconds, a `timedelta`, or text such as "5s", "1min" or "2 hours" |
+//! | size | bytes, or text such as "2GiB" |
+//! | path | `str` or `os.PathLike`; `~` is the home folder |
+//! | topics | a name or a `Topic`, or a list of those |
+//! | partitions | a `TopicPartition` or a pair, or a list of those; in a known topic, a number or a list of numbers |
+//! | settings | a mapping, or the path of a properties file |
+//!
+//! A list is any iterable except text and mappings. [`crate::arg`] applies the converters to the parameters of the bindings.
+
+pub mod units;
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyMapping, PyString, PyTuple, PyType};
+use strandline_common::ids::TopicPartition;
+use strandline_config::properties;
+use strandline_security::files;
+
+use crate::convert::{is_integer, plain};
+use crate::errors;
+
+const DURATION: &str = "a duration of at least 0: seconds, a timedelta, or text such as '500ms', '5s', '1min' or '7d'";
+const SIZE: &str = "a size: a number of bytes, or text such as '500kB' or '2GiB'";
+const PATH: &str = "a path: str or os.PathLike";
+const TOPIC: &str = "a topic: its name or a Topic";
+const PARTITION: &str = "a partition: a TopicPartition or a pair such as ('orders', 0)";
+const SETTINGS: &str = "a dict of settings";
+
+/// Returns the error for an argument that is not of its kind. It is both a `TypeError` and a `ValueError`.
+#[cold]
+pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
+    let make = || -> PyResult<PyErr> {
+        // The repr of other objects may be long, contain secrets or send requests.
+        let is_scalar = value.is_none()
+            || value.is_instance_of::<PyString>()
+            || value.is_instance_of::<PyInt>()
+            || value.is_instance_of::<PyFloat>();
+        let shown = if is_scalar { value.repr()? } else { value.get_type().name()? };
+        let class = value.py().import("strandline._arguments")?.getattr("ArgumentError")?.cast_into::<PyType>()?;
+        Ok(PyErr::from_type(class, (format!("{name} is {shown}: it must be {takes}"),)))
+    };
+    make().unwrap_or_else(|error| error)
+}
+
+/// Extracts a value, and replaces the `TypeError` of pyo3 with one that names the parameter.
+fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, takes: &str) -> PyResult<T>
+where
+    T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
+{
+    value.extract::<T>().map_err(|error| match error.is_instance_of::<PyTypeError>(value.py()) {
+        true => refused(name, value, takes),
+        false => error,
+    })
+}
+
+/// Returns a duration in seconds. The caller decides what a negative or infinite one means.
+pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
+    if value.is_exact_instance_of::<PyFloat>() || value.is_exact_instance_of::<PyInt>() {
+        return value.extract();
+    }
+    let value = &plain(value)?;
+    if let Ok(text) = value.cast::<PyString>() {
+        let text = text.to_str()?;
+        let seconds = units::millis(text).map(|millis| millis / 1e3).or_else(|| text.trim().parse().ok());
+        return seconds.ok_or_else(|| refused(name, value, DURATION));
+    }
+    match value.getattr_opt("total_seconds")? {
+        Some(total) => total.call0()?.extract(),
+        None => extracted(name, value, DURATION),
+    }
+}
+
+/// Returns a duration that is finite and not negative.
+pub fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
+    let duration = Duration::try_from_secs_f64(seconds(name, value)?).ok();
+    duration.filter(|_| !value.is_instance_of::<PyBool>()).ok_or_else(|| refused(name, value, DURATION))
+}
+
+/// Returns a size in bytes. A fraction of a byte is cut off.
+pub fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {
+    let bytes = if let Ok(text) = value.cast::<PyString>() {
+        let text = text.to_str()?;
+        units::bytes(text).or_else(|| text.trim().parse().ok())
+    } else if let Ok(bytes) = value.extract::<i64>() {
+        Some(bytes)
+    } else {
+        Some(extracted::<f64>(name, value, SIZE)?).filter(|bytes| bytes.is_finite()).map(|bytes| bytes as i64)
+    };
+    bytes.ok_or_else(|| refused(name, value, SIZE))
+}
+
+/// Returns whether a value has the type of a path.
+pub fn is_path(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    Ok(value.is_instance_of::<PyString>() || value.hasattr("__fspath__")?)
+}
+
+/// Returns a path, with the home folder in place of `~`. A path that exists as it is written stays unchanged, because the
+/// data is there.
+pub fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    let path: PathBuf = extracted(name, value, PATH)?;
+    if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
+        return Ok(path);
+    }
+    value.py().import("os.path")?.call_method1("expanduser", (value,))?.extract()
+}
+
+/// Returns one or more paths.
+pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
+    each(name, value, is_path(value)?, PATH, path)
+}
+
+/// Returns the folder in which brokers start. Text that is the address of a broker does not become a new folder.
+pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    let folder = path(name, value)?;
+    match folder.to_str() {
+        Some(text) if value.is_instance_of::<PyString>() && text.split(',').all(is_address) && !folder.exists() => {
+            Err(PyValueError::new_err(format!(
+                "{name} is '{text}', which is an address: Cluster starts new brokers in a folder. To reach running \
+                 brokers, write strandline.connect('{text}'); for a folder of this name, write './{text}'"
+            )))
+        }
+        _ => Ok(folder),
+    }
+}
+
+/// Returns whether text has the form `[PROTOCOL://]HOST:PORT`. A port has at least three digits, unlike the end of "run:1" or
+/// of a time of day.
+fn is_address(text: &str) -> bool {
+    let text = text.split_once("://").map_or(text, |(_, rest)| rest).trim();
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_name = host.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-_".contains(letter));
+    (is_name || host.starts_with('[') && host.ends_with(']')) && port.parse::<u16>().is_ok_and(|port| port >= 100)
+}
+
+/// Returns whether a value is a `Topic` or a `DataDirTopic`. Higher crates define both classes.
+fn is_topic_object(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let module = value.py().import("strandline._strandline")?;
+    Ok(value.is_instance(&module.getattr("Topic")?)? || value.is_instance(&module.getattr("DataDirTopic")?)?)
+}
+
+fn is_topic(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    Ok(value.is_instance_of::<PyString>() || is_topic_object(value)?)
+}
+
+/// Returns the name of a topic, without a copy if it is given as text.
+#[inline]
+pub fn borrowed_topic<'a>(name: &str, value: &'a Bound<'_, PyAny>) -> PyResult<Cow<'a, str>> {
+    match value.cast::<PyString>() {
+        Ok(text) => text.to_str().map(Cow::Borrowed),
+        Err(_) => name_of_topic(name, value).map(Cow::Owned),
+    }
+}
+
+#[cold]
+fn name_of_topic(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    if is_topic_object(value)? { value.getattr("name")?.extract() } else { Err(refused(name, value, TOPIC)) }
+}
+
+/// Returns the name of a topic.
+pub fn topic(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
+    borrowed_topic(name, value).map(Cow::into_owned)
+}
+
+/// Returns the names of one or more topics.
+pub fn topics(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
+    each(name, value, is_topic(value)?, TOPIC, topic)
+}
+
+/// Returns one or more names of something else, such as groups or users.
+pub fn names(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
+    const NAME: &str = "a name (str)";
+    each(name, value, value.is_instance_of::<PyString>(), NAME, |name, item| extracted(name, item, NAME))
+}
+
+/// Returns one or more numbers of partitions or brokers.
+pub fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
+    const NUMBER: &str = "a number (int)";
+    each(name, value, is_integer(value)?, NUMBER, |name, item| extracted(name, item, NUMBER))
+}
+
+/// Returns a partition with its topic.
+pub fn partition(name: &str, value: &Bound<'_, PyAny>) -> PyResult<TopicPartition> {
+    let pair = value.cast::<PyTuple>().ok().filter(|pair| pair.len() == 2);
+    let pair = pair.ok_or_else(|| refused(name, value, PARTITION))?;
+    let (first, second) = (pair.get_item(0)?, pair.get_item(1)?);
+    if !is_topic(&first)? || !second.hasattr("__index__")? {
+        return Err(refused(name, value, PARTITION));
+    }
+    Ok(TopicPartition { topic: topic(name, &first)?, partition: second.extract()? })
+}
+
+/// Returns one or more partitions with their topics.
+pub fn partitions(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<TopicPartition>> {
+    let is_one = match value.cast::<PyTuple>() {
+        Ok(tuple) if !tuple.is_empty() => is_topic(&tuple.get_item(0)?)?,
+        _ => false,
+    };
+    each(name, value, is_one, PARTITION, partition)
+}
+
+/// Converts one item, or each item of a list. `takes` describes an item.
+fn each<'py, T>(
+    name: &str,
+    value: &Bound<'py, PyAny>,
+    is_one: bool,
+    takes: &str,
+    convert: impl Fn(&str, &Bound<'py, PyAny>) -> PyResult<T>,
+) -> PyResult<Vec<T>> {
+    if is_one {
+        return Ok(vec![convert(name, value)?]);
+    }
+    // The values of a mapping would be dropped.
+    let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
+    let items = value.try_iter().ok().filter(|_| is_list);
+    let items = items.ok_or_else(|| refused(name, value, &format!("{takes}, or a list of those")))?;
+    let name = format!("an item of {name}");
+    items.map(|item| convert(&name, &item?)).collect()
+}
+
+/// Returns the dict with the items of a mapping.
+pub fn mapping<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'py>> {
+    if let Ok(dict) = value.cast::<PyDict>() {
+        return Ok(Config(dict.clone()));
+    }
+    let dict = PyDict::new(value.py());
+    dict.update(value.cast::<PyMapping>().map_err(|_| refused(name, value, SETTINGS))?)?;
+    Ok(Config(dict))
+}
+
+/// Returns the settings of a mapping, or of the properties file at a path.
+pub fn settings<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'py>> {
+    if value.cast::<PyMapping>().is_ok() {
+        return mapping(name, value);
+    }
+    if !is_path(value)? {
+        return Err(refused(name, value, &format!("{SETTINGS}, or the path of a properties file")));
+    }
+    let path = path(name, value)?;
+    let path = path.to_string_lossy();
+    let bytes = files::read(name, &path).map_err(|error| errors::invalid(error.to_string()))?;
+    let pairs = properties::read(&bytes).map_err(|error| errors::invalid(format!("{name} is {path}: {error}")))?;
+    let dict = PyDict::new(value.py());
+    pairs.into_iter().try_for_each(|(key, value)| dict.set_item(key, value))?;
+    Ok(Config(dict))
+}
+
+/// Settings by their keys. As the type of a parameter, it is the argument `config`.
+pub struct Config<'py>(Bound<'py, PyDict>);
+
+impl<'py> Deref for Config<'py> {
+    type Target = Bound<'py, PyDict>;
+
+    fn deref(&self) -> &Bound<'py, PyDict> {
+        &self.0
+    }
+}
+
+impl<'py> FromPyObject<'_, 'py> for Config<'py> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Config<'py>> {
+        settings("config", &object)
+    }
+}
+
+/// The arguments `*topics`, each of which is a topic or a list of topics.
+pub struct Topics(pub Vec<String>);
+
+impl<'py> FromPyObject<'_, 'py> for Topics {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Topics> {
+        let lists = object.try_iter()?.map(|argument| topics("topics", &argument?));
+        Ok(Topics(lists.collect::<PyResult<Vec<_>>>()?.concat()))
+    }
+}

@@ -1,0 +1,65 @@
+//! Text with a unit: durations and sizes.
+
+use strandline_common::datetime::parse_duration_nanos;
+
+/// The units of time as pandas and SQL spell them, with their milliseconds. Months and years have no fixed length.
+const TIMES: [(&[&str], f64); 8] = [
+    (&["ns", "nanosecond", "nanoseconds"], 1e-6),
+    (&["us", "µs", "microsecond", "microseconds"], 1e-3),
+    (&["ms", "msec", "millis", "millisecond", "milliseconds"], 1.0),
+    (&["s", "sec", "secs", "second", "seconds"], 1e3),
+    (&["m", "min", "mins", "minute", "minutes"], 60e3),
+    (&["h", "hr", "hrs", "hour", "hours"], 3600e3),
+    (&["d", "day", "days"], 86_400e3),
+    (&["w", "week", "weeks"], 604_800e3),
+];
+
+/// The units of size, with their bytes. A letter alone, as in "2G", is missing because tools disagree about its factor.
+const SIZES: [(&str, i64); 9] = [
+    ("b", 1),
+    ("kb", 1_000),
+    ("mb", 1_000_000),
+    ("gb", 1_000_000_000),
+    ("tb", 1_000_000_000_000),
+    ("kib", 1 << 10),
+    ("mib", 1 << 20),
+    ("gib", 1 << 30),
+    ("tib", 1 << 40),
+];
+
+/// Splits text into its first number, the unit after that number, and the rest.
+fn term(text: &str) -> Option<(f64, &str, &str)> {
+    let (number, rest) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
+    let rest = rest.trim_start();
+    let (unit, rest) = rest.split_at(rest.find(|letter: char| !letter.is_alphabetic()).unwrap_or(rest.len()));
+    Some((number.parse().ok()?, unit, rest.trim_start()))
+}
+
+/// Parses a duration such as "5s", "1min", "2 hours", "1h30m" or "PT5S" to milliseconds; `None` for other text.
+pub fn millis(text: &str) -> Option<f64> {
+    let mut rest = text.trim();
+    if let Some(nanos) = parse_duration_nanos(rest).filter(|nanos| *nanos >= 0) {
+        return Some(nanos as f64 / 1e6);
+    }
+    let mut total = 0.0;
+    loop {
+        let (number, unit, after) = term(rest)?;
+        // In pandas these are months.
+        if matches!(unit, "M" | "MS") {
+            return None;
+        }
+        let (_, length) = TIMES.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)))?;
+        total += number * length;
+        if after.is_empty() {
+            return Some(total);
+        }
+        rest = after;
+    }
+}
+
+/// Parses a size such as "500kB" or "1.5 GiB" to bytes; `None` for other text.
+pub fn bytes(text: &str) -> Option<i64> {
+    let (number, unit, rest) = term(text.trim())?;
+    let (_, factor) = SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    rest.is_empty().then(|| (number * *factor as f64).round() as i64)
+}

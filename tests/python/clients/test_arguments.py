@@ -1,0 +1,335 @@
+"""Each kind of argument has one converter: it takes the usual spellings, and its error names the parameter."""
+
+import ast
+import asyncio
+import dataclasses
+import datetime as dt
+import inspect
+import json
+import pickle
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+import numpy as np
+import pandas as pd
+import pydantic
+import pytest
+
+import strandline as sl
+from strandline import _strandline, errors
+from strandline._arguments import convert
+from support import ROOT
+
+PAIR = ("t", 0)
+# For each type of the stub: what its error says that it takes, and the usual spellings for a topic "t".
+KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
+    "Duration": ("a duration", lambda _: [0.001, "1ms", "0.001 seconds", dt.timedelta(milliseconds=1)]),
+    "Size": ("a size", lambda _: [1000, "2GiB"]),
+    "PathName": ("a path", lambda _: ["~/one", Path("~/two")]),
+    "TopicName": ("a topic", lambda topic: ["t", topic]),
+    "Topics": ("a topic", lambda topic: ["t", topic, ["t"], (topic,), {"t"}]),
+    "Names": ("a name", lambda _: ["User:x", ["User:x"], {"User:x"}]),
+    "Numbers": ("a number", lambda _: [1, [1], range(1, 2), np.array([1]), np.int64(1)]),
+    "Partition": ("a partition", lambda topic: [PAIR, sl.TopicPartition(*PAIR), (topic, 0)]),
+    "Partitions": ("a partition", lambda topic: [PAIR, sl.TopicPartition(*PAIR), [PAIR], (PAIR,), {(topic, 0)}]),
+    "Configs": ("a dict", lambda _: [{}, MappingProxyType({})]),
+    "Settings": ("a dict", lambda _: [{}, MappingProxyType({}), "~/empty.properties", Path("~/empty.properties")]),
+}
+# A parameter with one of these names must have one of the types above.
+NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
+# Records take their fields as they are, and only the package itself calls the others.
+EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._poll"
+
+
+class Parameter(NamedTuple):
+    owner: str
+    function: str
+    name: str
+    kind: str
+    node: ast.FunctionDef
+
+    def __str__(self) -> str:
+        return f"{self.owner}.{self.function}-{self.name}"
+
+
+def parameters() -> Iterator[Parameter]:
+    """Return the parameters of the stub, each with its type without `None`."""
+    tree = ast.parse((ROOT / "python" / "strandline" / "_strandline.pyi").read_text())
+    classes = [node for node in tree.body if isinstance(node, ast.ClassDef)]
+    for owner, body in [("", tree.body), *((node.name, node.body) for node in classes)]:
+        for node in body:
+            if isinstance(node, ast.FunctionDef) and not re.fullmatch(EXEMPT, f"{owner}.{node.name}"):
+                for it in [*node.args.args, *node.args.kwonlyargs, *filter(None, [node.args.vararg])]:
+                    if it.annotation is not None:
+                        kind = ast.unparse(it.annotation).removesuffix(" | None")
+                        yield Parameter(owner, node.name, it.arg, kind, node)
+
+
+def failed(cluster: sl.Cluster) -> Any:
+    return cluster.brokers[0].fail_requests("DescribeAcls", "REQUEST_TIMED_OUT")
+
+
+def stored(cluster: sl.Cluster) -> Any:
+    with cluster.producer() as producer:
+        for partition in (0, 1):
+            producer.send("t", "one", partition=partition)
+    cluster.snapshot(Path.home() / "stored")
+    return sl.open_log(Path.home() / "stored")
+
+
+OWNERS: dict[str, Callable[[sl.Cluster], Any]] = {
+    "": lambda _: _strandline,
+    "_Connected": lambda cluster: cluster,
+    "_Consumers": lambda cluster: cluster.consumer("t", stop_at_end=True),
+    "Admin": lambda cluster: cluster.admin(),
+    "AsyncAdmin": lambda cluster: cluster.async_admin(),
+    "AsyncConsumer": lambda cluster: cluster.async_consumer("t", stop_at_end=True),
+    "AsyncProducer": lambda cluster: cluster.async_producer(),
+    "Broker": lambda cluster: cluster.brokers[0],
+    "Client": lambda cluster: sl.connect(cluster.bootstrap_servers),
+    "Clock": lambda cluster: cluster.clock,
+    "Cluster": lambda cluster: cluster,
+    "Consumer": lambda cluster: cluster.consumer("t", stop_at_end=True),
+    "DataDir": stored,
+    "DataDirTopic": lambda cluster: stored(cluster).topic("t"),
+    "Delivery": lambda cluster: cluster.producer().send("t", "one"),
+    "Network": lambda cluster: cluster.network,
+    "Producer": lambda cluster: cluster.producer(),
+    "RequestFault": failed,
+    "Topic": lambda cluster: cluster.topic("t"),
+}
+# The values of the other required parameters that have none of the kinds.
+REQUIRED: dict[str, Any] = {
+    "api": "DescribeAcls",
+    "broker": 1,
+    "data": [{"a": 1}],
+    "error": "REQUEST_TIMED_OUT",
+    "group": "g",
+    "group_id": "g",
+    "handler": print,
+    "offset": 0,
+    "password": "secret",
+    "targets": {},
+    "timestamp": 0,
+    "token": "AAAA",
+    "topics": {"new": 1},
+    "total": 2,
+    "user": "x",
+}
+# The optional arguments without which a function refuses a call.
+NEEDED: dict[str, dict[str, Any]] = {
+    "alter_configs": {"topic": "t"},
+    "alter_quotas": {"user": "x"},
+    "balance": {"dry_run": True},
+    "drain": {"dry_run": True},
+}
+
+
+def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -> Any:
+    """Call the function of a parameter with a value for it, and with valid values for the required parameters."""
+    signature = parameter.node.args
+    optional = zip(signature.kwonlyargs, signature.kw_defaults, strict=True)
+    required = [*signature.args[: len(signature.args) - len(signature.defaults)], *(it for it, d in optional if not d)]
+    given = dict(NEEDED.get(parameter.function, {}))
+    for it in required:
+        if it.annotation is not None:
+            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster}
+            given[it.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[it.arg]
+    positional: list[object] = [cluster.bootstrap_servers] * any(it.arg == "bootstrap_servers" for it in signature.args)
+    if signature.vararg is not None:
+        positional.append(value if signature.vararg.arg == parameter.name else "t")
+    if signature.vararg is None or signature.vararg.arg != parameter.name:
+        given[parameter.name] = value
+    function = type(owner) if parameter.function == "__new__" else getattr(owner, parameter.function)
+    return function(*positional, **given)
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An empty home folder, beside an empty working directory."""
+    for name in ("home", "work"):
+        (tmp_path / name).mkdir()
+    for variable in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(variable, str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path / "work")
+    return tmp_path / "home"
+
+
+def test_the_stub_gives_each_parameter_the_type_of_its_kind() -> None:
+    others = {(it.name, it.kind) for it in parameters() if re.fullmatch(NAMES, it.name) and it.kind not in KINDS}
+    assert others == {("partitions", "int"), ("topics", "dict[str, int]")}
+
+
+@pytest.mark.parametrize("parameter", [it for it in parameters() if it.kind in KINDS], ids=str)
+def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Parameter, home: Path) -> None:
+    takes, spellings = KINDS[parameter.kind]
+    (home / "empty.properties").touch()
+
+    async def main(cluster: sl.Cluster) -> None:
+        topic = cluster.create_topic("t", partitions=2)
+        owner = OWNERS[parameter.owner](cluster)
+        with pytest.raises(TypeError, match=f"^{parameter.name} is object: it must be {takes}"):
+            call(parameter, cluster, owner, object())
+        for value in spellings(topic):
+            try:
+                result = call(parameter, cluster, owner, value)
+                if inspect.isawaitable(result):
+                    await result
+                elif isinstance(result, sl.Cluster):
+                    result.close()
+            except (sl.KafkaError, TimeoutError, FileNotFoundError) as error:
+                # The cluster may refuse the request itself, such as the second deletion of a topic.
+                assert "~" not in str(error)  # noqa: PT017
+
+    with sl.Cluster(clock="manual" if parameter.owner == "Clock" else "system") as cluster:
+        asyncio.run(main(cluster))
+    assert list(Path.cwd().iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("given", "seconds"),
+    [
+        *[(5, 5), ("5", 5), ("5s", 5), ("500ms", 0.5), ("1min", 60), ("1m", 60), ("2 Hours", 7200), ("1h 30m", 5400)],
+        *[("1D", 86_400), ("1 week", 604_800), ("PT1M", 60), (dt.timedelta(minutes=1), 60), (np.float32(2), 2)],
+        *[(pd.Timedelta("1min"), 60), (np.timedelta64(2 * 10**9, "ns"), 2)],
+    ],
+)
+def test_durations(given: object, seconds: float) -> None:
+    assert convert.duration("it", given) == seconds
+
+
+@pytest.mark.parametrize("wrong", ["", "soon", "s", "1M", "1 month", "1h30", "1..2s", "-1s", -1, True, None, [1]])
+def test_what_is_no_duration_is_refused(wrong: object) -> None:
+    with pytest.raises(ValueError, match=r"^it is .*: it must be a duration") as raised:
+        convert.duration("it", wrong)
+    assert isinstance(pickle.loads(pickle.dumps(raised.value)), TypeError)
+
+
+def test_sizes() -> None:
+    sizes = [5, "5", 2e9, "2GiB", "1.5 kB", "1mib", np.int64(7)]
+    assert [convert.size("it", size) for size in sizes] == [5, 5, 2 * 10**9, 2 << 30, 1500, 1 << 20, 7]
+    for wrong in ("2G", "GiB", "1GiB 1B", float("nan"), None):
+        with pytest.raises(TypeError, match=r"^it is .*: it must be a size"):
+            convert.size("it", wrong)
+
+
+def test_a_config_has_the_unit_of_its_key(new_topic: Callable[..., sl.Topic]) -> None:
+    configs = new_topic(retention_ms="1min", segment_ms=60_000, retention_bytes="2GiB").configs()
+    values = [configs[key].value for key in ("retention.ms", "segment.ms", "retention.bytes")]
+    assert values == ["60000", "60000", str(2 << 30)]
+
+
+def test_a_quota_takes_a_size() -> None:
+    with sl.Cluster() as cluster:
+        cluster.admin().alter_quotas(user="x", set={"producer_byte_rate": "1MiB", "request_percentage": 0.5})
+        [(*_, limits)] = cluster.admin().describe_quotas(user="x")
+    assert limits == {"producer_byte_rate": 1 << 20, "request_percentage": 0.5}
+
+
+def test_a_list_names_its_wrong_item_and_is_no_mapping(cluster: sl.Cluster) -> None:
+    with cluster.consumer() as consumer:
+        with pytest.raises(TypeError, match="an item of partitions is 't': it must be a partition"):
+            consumer.assign(["t", 0])  # type: ignore[list-item]
+        with pytest.raises(TypeError, match="partitions is dict"):
+            consumer.assign({PAIR: 5})
+
+
+def test_functions_in_python_use_the_converters(cluster: sl.Cluster, topic: sl.Topic, home: Path) -> None:
+    with cluster.producer() as producer:
+        producer.send(topic, {"a": 1})
+    assert topic.scan("5 minutes", partitions=0).write_parquet("~/one.parquet") == 1
+    assert (home / "one.parquet").exists()
+    with topic.stream() as stream:
+        stream.pause(0)
+        assert (stream.paused(), stream.poll("1ms")) == ([0], None)
+    rows = sl.rows(topic, before=1, after="1min", partitions=0)
+    assert (rows.topic, rows.before, rows.after, rows.options["partitions"]) == (topic.name, 1000, 60_000, [0])
+    spec = cluster.pipeline("p", "select * from a", inputs={"a": topic}, window=60, memory="1GiB")._spec
+    assert (spec.rows["a"].topic, spec.window, spec.memory) == (topic.name, 60_000, 1 << 30)
+
+
+def test_settings_may_be_the_first_argument(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    settings = {"bootstrap.servers": cluster.bootstrap_servers}
+    with sl.Producer(settings) as producer:
+        producer.send(topic, "one")
+    settings["auto.offset.reset"] = "latest"
+    with sl.Consumer(settings, topic, config={"auto.offset.reset": "earliest"}, stop_at_end=True) as consumer:
+        assert [message.value for message in consumer] == [b"one"]
+    with pytest.raises(TypeError, match="bootstrap_servers is Cluster: it must be 'host:port'"):
+        sl.Producer(cluster)  # type: ignore[arg-type]
+
+
+def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
+    assert Path(convert.path("it", "~/data")) == home / "data"
+    Path("~/data").mkdir(parents=True)
+    assert convert.path("it", "~/data") == "~/data"
+
+
+@pytest.mark.usefixtures("home")
+@pytest.mark.parametrize("address", ["localhost:9092", "a:9092, b:9092", "[::1]:9092", "SSL://kafka.example:443"])
+def test_an_address_is_not_a_folder(address: str) -> None:
+    with pytest.raises(ValueError, match=r"data_dir is .* an address: .* write strandline\.connect\("):
+        sl.Cluster(address)
+    assert list(Path.cwd().iterdir()) == []
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the name of a folder has no colon there")
+@pytest.mark.usefixtures("home")
+def test_a_folder_may_have_a_colon() -> None:
+    for folder in ("run:1", "./run:9092", "run:9092", Path("other:9092")):
+        sl.Cluster(folder).close()
+        assert Path(folder).is_dir()
+
+
+def test_set_up_can_run_twice() -> None:
+    with sl.Cluster() as cluster:
+        admin = cluster.admin()
+        assert [cluster.create_topic("a", count, exist_ok=True).partitions for count in (2, 3)] == [2, 2]
+        assert admin.create_topic("a", exist_ok=True).partitions == 2
+        assert [topic.partitions for topic in admin.create_topics({"a": 5, "b": 4}, exist_ok=True)] == [2, 4]
+        with pytest.raises(errors.TopicAlreadyExistsError):
+            cluster.create_topic("a")
+        with pytest.raises(errors.InvalidTopicError):
+            cluster.create_topic("a b", exist_ok=True)
+
+
+class Customer(pydantic.BaseModel):
+    name: str
+
+
+@dataclasses.dataclass
+class Order:
+    day: dt.date
+    customer: Customer
+
+
+def test_lists_dataclasses_and_models_are_sent_as_json(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    order, expected = (
+        Order(dt.date(2013, 1, 1), Customer(name="Ada")),
+        {"day": "2013-01-01", "customer": {"name": "Ada"}},
+    )
+    with cluster.producer() as producer:
+        for value in ([1, "a"], order, order.customer, [order]):
+            producer.send(topic, value, key=value)
+        for wrong in (Order, pd.DataFrame({"a": [1]})):
+            with pytest.raises(TypeError, match=r"pydantic model .* send_table"):
+                producer.send(topic, wrong)  # type: ignore[arg-type]
+    with cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        messages = list(consumer)
+    assert [json.loads(it.value or b"") for it in messages] == [[1, "a"], expected, {"name": "Ada"}, [expected]]
+    assert all(message.key == message.value for message in messages)
+
+
+def test_sending_json_does_not_import_pydantic() -> None:
+    program = """if True:
+        import dataclasses, sys, strandline
+        with strandline.Cluster() as cluster:
+            cluster.producer().send("t", dataclasses.make_dataclass("A", ["a"])(1)).result()
+        assert "pydantic" not in sys.modules
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
