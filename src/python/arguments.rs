@@ -12,47 +12,55 @@ pub(crate) struct Convert;
 
 #[pymethods]
 impl Convert {
+    /// Return a duration in seconds, which may be negative or infinite.
     #[staticmethod]
     fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
         kinds::seconds(name, value)
     }
 
+    /// Return a duration in seconds that is finite and not negative.
     #[staticmethod]
     fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
         kinds::duration(name, value).map(|duration| duration.as_secs_f64())
     }
 
+    /// Return a size in bytes.
     #[staticmethod]
     fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {
         kinds::size(name, value)
     }
 
-    // Returns text, because `pathlib` would drop one of the slashes of a URL.
+    /// Return a path as text, because `pathlib` would drop one of the slashes of a URL.
     #[staticmethod]
     fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<OsString> {
         kinds::path(name, value).map(PathBuf::into_os_string)
     }
 
+    /// Return one or more paths.
     #[staticmethod]
     fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<OsString>> {
         Ok(kinds::paths(name, value)?.into_iter().map(PathBuf::into_os_string).collect())
     }
 
+    /// Return the name of a topic.
     #[staticmethod]
     fn topic(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         kinds::topic(name, value)
     }
 
+    /// Return the names of one or more topics.
     #[staticmethod]
     fn topics(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
         kinds::topics(name, value)
     }
 
+    /// Return one or more names of something other than topics.
     #[staticmethod]
     fn names(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
         kinds::names(name, value)
     }
 
+    /// Return one or more numbers of partitions or brokers.
     #[staticmethod]
     fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
         kinds::numbers(name, value)

@@ -79,10 +79,11 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
     }
 }
 
-/// Returns a duration that is finite and not negative.
+/// Returns a duration that is finite and not negative. Its text must have a unit.
 pub fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let duration = Duration::try_from_secs_f64(seconds(name, value)?).ok();
-    duration.filter(|_| !value.is_instance_of::<PyBool>()).ok_or_else(|| refused(name, value, DURATION))
+    let lacks_unit = value.cast::<PyString>().is_ok_and(|text| units::millis(&text.to_string_lossy()).is_none());
+    duration.filter(|_| !lacks_unit && !value.is_instance_of::<PyBool>()).ok_or_else(|| refused(name, value, DURATION))
 }
 
 /// Returns a size in bytes. A fraction of a byte is cut off.

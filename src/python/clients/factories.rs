@@ -29,8 +29,8 @@ macro_rules! creates_clients {
             /// InvalidConfigError
             ///     If a key is unknown or a value is invalid.
             #[pyo3(signature = (
-                        name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs
-                    ))]
+                                name, partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs
+                            ))]
             #[allow(clippy::too_many_arguments)]
             fn create_topic(
                 &self,

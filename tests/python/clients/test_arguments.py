@@ -194,7 +194,7 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
 @pytest.mark.parametrize(
     ("given", "seconds"),
     [
-        *[(5, 5), ("5", 5), ("5s", 5), ("500ms", 0.5), ("1min", 60), ("1m", 60), ("2 Hours", 7200), ("1h 30m", 5400)],
+        *[(5, 5), ("5s", 5), ("500ms", 0.5), ("1min", 60), ("1m", 60), ("2 Hours", 7200), ("1h 30m", 5400)],
         *[("1D", 86_400), ("1 week", 604_800), ("PT1M", 60), (dt.timedelta(minutes=1), 60), (np.float32(2), 2)],
         *[(pd.Timedelta("1min"), 60), (np.timedelta64(2 * 10**9, "ns"), 2)],
     ],
@@ -203,7 +203,7 @@ def test_durations(given: object, seconds: float) -> None:
     assert convert.duration("it", given) == seconds
 
 
-@pytest.mark.parametrize("wrong", ["", "soon", "s", "1M", "1 month", "1h30", "1..2s", "-1s", -1, True, None, [1]])
+@pytest.mark.parametrize("wrong", ["", "5", "soon", "s", "1M", "1 month", "1h30", "1..2s", "-1s", -1, True, None, [1]])
 def test_what_is_no_duration_is_refused(wrong: object) -> None:
     with pytest.raises(ValueError, match=r"^it is .*: it must be a duration") as raised:
         convert.duration("it", wrong)
