@@ -166,7 +166,7 @@ impl Consume {
         own.push(("allow.auto.create.topics", "false"));
         let values = self.connect.values(Scope::Consumer, &own)?;
         connect::run(async |connector: Connector| {
-            // A write to a reader that stands still cannot be interrupted, and must not keep the process alive.
+            // A write to a reader that does not read cannot be interrupted, and must not keep the process alive.
             let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
             connector.spawn(async move {
                 stopped.await;
