@@ -159,7 +159,7 @@ def test_an_empty_value_is_sent_as_null_with_the_option(run: Run, topic: str) ->
 def test_a_group_goes_on_where_it_stopped(run: Run, topic: str) -> None:
     group = f"g-{topic}"
     run("produce", topic, "-p", "0", stdin="one\ntwo\nthree\n")
-    read = lambda *args: run("consume", topic, "-G", group, "-o", "beginning", *args).split()  # noqa: E731
+    read = lambda *args: run("consume", topic, "-G", group, "-o", "beginning", "-q", *args).split()  # noqa: E731
     assert read("-c", "2") == ["one", "two"]
     assert read("-e") == ["three"]
     described = rows(run("groups", "describe", group, "--json"))
