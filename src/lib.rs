@@ -42,9 +42,9 @@
 //! | 9 | `server` | listeners, connections, ordered responses, memory and connection limits | Python |
 //! | 9 | `snapshot` | forks, snapshots and restored clusters, as log dirs | sockets, running brokers |
 //! | 9 | `tables` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` | the inside of a broker |
-//! | 9 | `simulation` | only tests: the state machines of brokers and clients under faults, by seeds | disks, sockets |
 //! | 10 | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures | Python |
 //! | 11 | `cli` | the command line | business logic |
+//! | 11 | `simulation` | only tests: brokers and the state machines of clients under faults, by seeds | disks, sockets |
 //! | 11 | `python-runtime` | for the bindings: waiting without the GIL, fork and exit, conversions | business logic |
 //! | 12 | `python-source` | for the bindings: what the clients of one cluster share | business logic |
 //! | 13 | `python-tables` | the bindings of scans and streams | business logic |

@@ -42,7 +42,7 @@
 //! | the controller crashes | its proposal is committed or lost, without a response. Another one takes over, from a snapshot and the log |
 //!
 //! Transactions, which need several partitions, are in a simulation of their own: [`transactions`]. So are share groups
-//! ([`shares`]) and remote segments in an object store ([`tiers`]).
+//! ([`shares`]), remote segments in an object store ([`tiers`]), and long outages between whole brokers ([`outages`]).
 //!
 //! If a rule is broken on purpose ([`Wrong`]), some seed must fail.
 //!
@@ -60,6 +60,7 @@ mod controllers;
 mod failures;
 mod housekeeping;
 mod moves;
+mod outages;
 mod promise;
 mod runs;
 mod shares;

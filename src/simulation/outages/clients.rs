@@ -1,0 +1,116 @@
+//! A client that sends plain requests, several at once, and checks that its connection never shows an older state.
+
+use std::sync::Arc;
+
+use strandline_common::ids::{NodeId, Offset};
+use strandline_common::transport::BoxStream;
+use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
+use strandline_record::{BatchBuilder, BatchOptions};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::wires::{Wires, client_port};
+use crate::{NOW, TOPIC};
+
+/// The node of all clients. Its links are never cut.
+const CLIENTS: NodeId = 99;
+/// The version of each request. In it, only a leader serves a fetch, and topics have names.
+const VERSION: i16 = 7;
+
+/// A request that reads the end offset of a partition.
+#[derive(Debug, Clone, Copy)]
+enum Reading {
+    /// A fetch that waits at most this many milliseconds for a new record.
+    Fetch(i32),
+    ListOffsets,
+}
+
+/// A connection to one broker.
+pub(super) struct Client {
+    wires: Arc<Wires>,
+    stream: BoxStream,
+}
+
+impl Client {
+    pub(super) async fn connect(wires: &Arc<Wires>, node: NodeId) -> Client {
+        Client { wires: wires.clone(), stream: wires.of(CLIENTS).connect("", client_port(node)).await.unwrap() }
+    }
+
+    async fn send<R: Request>(&mut self, request: &R) {
+        self.stream.write_all(&encode_request(request, VERSION, 0, None).unwrap().into_bytes()).await.unwrap();
+    }
+
+    async fn receive<R: Request>(&mut self) -> R::Response {
+        let mut frame = vec![0; usize::try_from(self.stream.read_i32().await.unwrap()).unwrap()];
+        self.stream.read_exact(&mut frame).await.unwrap();
+        decode_response::<R>(frame.into(), VERSION).unwrap().1
+    }
+
+    pub(super) async fn create_topic(&mut self, num_partitions: i32) {
+        let topic = CreatableTopic { name: TOPIC.into(), num_partitions, replication_factor: 3, ..Default::default() };
+        self.send(&CreateTopicsRequest { topics: vec![topic], ..Default::default() }).await;
+        assert_eq!(self.receive::<CreateTopicsRequest>().await.topics[0].error_code, ErrorCode::NONE);
+    }
+
+    /// Writes one record, and returns the code of the response.
+    pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(NOW, None, Some(b"v"), std::iter::empty());
+        let partition_data = vec![PartitionProduceData { index, records: Some(Records(builder.build().unwrap())) }];
+        let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
+        self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
+        self.receive::<ProduceRequest>().await.responses[0].partition_responses[0].error_code
+    }
+
+    /// Sends random requests for the end offset of a partition, several at once, and checks that it never goes back.
+    /// Returns how often it has grown.
+    pub(super) async fn watch_end_offset(&mut self, partition: i32, rounds: usize) -> usize {
+        let (mut newest, mut grown) = (0, 0);
+        for _ in 0..rounds {
+            let kinds = [Reading::Fetch(500), Reading::Fetch(0), Reading::ListOffsets];
+            let readings = [(); 3].map(|()| kinds[self.wires.one_of(kinds.len())]);
+            for reading in readings {
+                self.request(reading, partition, newest).await;
+            }
+            for reading in readings {
+                let Some(end) = self.end_offset(reading).await else { continue };
+                assert!(end >= newest, "the end offset went back from {newest} to {end}: {reading:?} of {readings:?}");
+                (grown, newest) = (grown + usize::from(end > newest), end);
+            }
+        }
+        grown
+    }
+
+    async fn request(&mut self, reading: Reading, partition: i32, fetch_offset: Offset) {
+        match reading {
+            Reading::Fetch(max_wait_ms) => {
+                let wanted = FetchPartition { partition, fetch_offset, partition_max_bytes: 1, ..Default::default() };
+                let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![wanted], ..Default::default() }];
+                self.send(&FetchRequest { max_wait_ms, min_bytes: 1, topics, ..Default::default() }).await;
+            }
+            Reading::ListOffsets => {
+                let wanted = ListOffsetsPartition { partition_index: partition, timestamp: -1, ..Default::default() };
+                let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions: vec![wanted] }];
+                self.send(&ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }).await;
+            }
+        }
+    }
+
+    /// Returns the end offset in the next response; `None` if the response has an error.
+    async fn end_offset(&mut self, reading: Reading) -> Option<Offset> {
+        let (code, end) = match reading {
+            Reading::Fetch(_) => {
+                let found = &self.receive::<FetchRequest>().await.responses[0].partitions[0];
+                (found.error_code, found.high_watermark)
+            }
+            Reading::ListOffsets => {
+                let found = &self.receive::<ListOffsetsRequest>().await.topics[0].partitions[0];
+                (found.error_code, found.offset)
+            }
+        };
+        code.is_none().then_some(end)
+    }
+}

@@ -1,0 +1,150 @@
+//! Three whole brokers with their default settings, on a network that fails for longer than each of their timeouts.
+//!
+//! The other simulations call state machines, and imitate what connects them. Here everything is real but the disks, the
+//! network ([`wires`]) and the time, which passes only while all tasks wait. So this one finds faults in fetch sessions, in
+//! wake-ups, and in the order of a connection's requests.
+//!
+//! | check | |
+//! |---|---|
+//! | it heals | within a minute after an outage each ISR is full, without any new traffic. Then each partition takes a write |
+//! | no older state | no response shows an older end offset than the one before it on its connection ([`clients`]) |
+//!
+//! Brokers open their logs on other threads and draw their own random numbers, so a seed repeats the faults but not each
+//! event. `STRANDLINE_OUTAGES` is the number of seeds.
+
+mod clients;
+mod wires;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::ids::NodeId;
+use strandline_log::fs::memory::MemoryFs;
+use strandline_metadata::image::PartitionImage;
+use strandline_protocol::ErrorCode;
+
+use self::clients::Client;
+use self::wires::{Link, Wires, client_port, controller_port, pass};
+use crate::{MIN_IN_SYNC, REPLICAS, TOPIC};
+
+const PARTITIONS: i32 = 6;
+/// How long outages last, in milliseconds. A session ends after 9 s, and a request after 30 s. A follower may lag for 30 s,
+/// and its leader checks that every 15 s.
+const OUTAGES: [usize; 6] = [1_000, 12_000, 33_000, 50_000, 50_000, 80_000];
+/// How long a cluster may take to heal, in seconds.
+const HEALING: usize = 60;
+/// How long a leader may take to repeat an ISR request that failed, in milliseconds.
+const NEXT_CHECK: usize = 16_000;
+
+struct Cluster {
+    wires: Arc<Wires>,
+    brokers: Vec<RunningBroker>,
+}
+
+impl Cluster {
+    async fn start(seed: u64) -> Cluster {
+        let wires = Wires::new(seed);
+        let voters = REPLICAS.map(|id| format!("{id}@node-{id}:{}", controller_port(id))).join(",");
+        let start = |id: NodeId| {
+            let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.of(id));
+            let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
+            let (clients, controllers) = (client_port(id), controller_port(id));
+            settings.set("listeners", &format!("PLAINTEXT://node-{id}:{clients},CONTROLLER://node-{id}:{controllers}"));
+            settings.set("controller.listener.names", "CONTROLLER");
+            settings.set("controller.quorum.voters", &voters);
+            settings.set("node.id", &id.to_string());
+            settings.set("log.dirs", "/data");
+            settings.set("min.insync.replicas", &MIN_IN_SYNC.to_string());
+            Box::pin(RunningBroker::start(settings))
+        };
+        let brokers = join_all(REPLICAS.map(start)).await.into_iter().map(Result::unwrap).collect();
+        Client::connect(&wires, 0).await.create_topic(PARTITIONS).await;
+        Cluster { wires, brokers }
+    }
+
+    /// Returns the partitions in the metadata of each broker.
+    fn views(&self) -> Vec<Vec<PartitionImage>> {
+        let view = |running: &RunningBroker| {
+            running.broker().controller().read(|image| image.topic(TOPIC).map(|topic| topic.partitions.to_vec()))
+        };
+        self.brokers.iter().map(|running| view(running).unwrap_or_default()).collect()
+    }
+
+    /// Waits until all brokers agree that each ISR is full. Returns the leader of each partition.
+    async fn until_healed(&self, after: &str) -> Vec<NodeId> {
+        for _ in 0..HEALING {
+            pass(1_000).await;
+            let views = self.views();
+            let is_full = |partition: &PartitionImage| partition.isr.len() == REPLICAS.len();
+            if !views[0].is_empty() && views[0].iter().all(is_full) && views.iter().all(|view| *view == views[0]) {
+                return views[0].iter().map(|partition| partition.leader).collect();
+            }
+        }
+        let isrs: Vec<_> = self.views()[0].iter().map(|partition| (partition.leader, partition.isr.clone())).collect();
+        panic!("it does not heal after {after}: the leaders and ISRs are {isrs:?}");
+    }
+
+    /// Writes a record to each partition, and checks that it is acknowledged.
+    async fn write(&self, leaders: &[NodeId], acks: i16) {
+        for (partition, leader) in (0..).zip(leaders) {
+            let code = Client::connect(&self.wires, *leader).await.produce(partition, acks).await;
+            assert_eq!(code, ErrorCode::NONE, "partition {partition} takes no write");
+        }
+    }
+
+    /// Reads the end offset of a partition while records are written to it. Returns how often it has grown.
+    async fn read_while_written(&self, leaders: &[NodeId]) -> usize {
+        let (mut reader, mut writer) =
+            (Client::connect(&self.wires, leaders[0]).await, Client::connect(&self.wires, leaders[0]).await);
+        let writing = async {
+            for _ in 0..10 {
+                pass(self.wires.one_of(300)).await;
+                writer.produce(0, -1).await;
+            }
+        };
+        tokio::join!(reader.watch_end_offset(0, 10), writing).0
+    }
+
+    /// Returns the links of an outage: all of them, those of one broker, or some.
+    fn links(&self) -> BTreeSet<Link> {
+        let all = REPLICAS.into_iter().flat_map(|from| REPLICAS.map(|to| (from, to))).filter(|(from, to)| from != to);
+        let (kind, one) = (self.wires.one_of(4), REPLICAS[self.wires.one_of(REPLICAS.len())]);
+        let is_cut = |(from, to): &Link| match kind {
+            0 => *from == one || *to == one,
+            1 => self.wires.one_of(2) == 0,
+            _ => true,
+        };
+        all.filter(is_cut).collect()
+    }
+}
+
+/// Runs one seed. Returns how often a reader saw the end offset grow.
+async fn run(seed: u64) -> usize {
+    let cluster = Cluster::start(seed).await;
+    let (mut leaders, mut grown) = (cluster.until_healed("the start").await, 0);
+    for _ in 0..3 {
+        grown += cluster.read_while_written(&leaders).await;
+        let (links, length) = (cluster.links(), OUTAGES[cluster.wires.one_of(OUTAGES.len())]);
+        let outage = format!("{links:?} were cut for {length} ms, with seed {seed}");
+        cluster.wires.cut(links);
+        cluster.write(&leaders, 1).await;
+        pass(length).await;
+        cluster.wires.cut(BTreeSet::new());
+        // An ISR request from the time of the outage may still succeed.
+        pass(NEXT_CHECK).await;
+        leaders = cluster.until_healed(&outage).await;
+        cluster.write(&leaders, -1).await;
+    }
+    join_all(cluster.brokers.into_iter().map(RunningBroker::kill)).await;
+    grown
+}
+
+#[test]
+fn a_cluster_heals_after_outages_and_never_shows_an_older_state() {
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_OUTAGES", 4) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        assert!(runtime.block_on(run(seed)) >= 3, "no reader saw records arrive, so seed {seed} proves nothing");
+    }
+}

@@ -1,0 +1,147 @@
+//! A network in memory that behaves like TCP: a cut link holds the bytes of its connections, and delivers them late.
+//!
+//! After an outage, each direction of each connection resumes at a time of its own, as its retransmissions would. So the
+//! answers that waited arrive in any order.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use strandline_common::clock::SystemClock;
+use strandline_common::ids::NodeId;
+use strandline_common::transport::{BoxStream, Listener, Pending, SharedTransport, Transport};
+use strandline_log::fs::memory::choices;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, watch};
+
+/// How many bytes a connection buffers in each direction.
+const BUFFER: usize = 1 << 16;
+
+/// The sender and the receiver of a link.
+pub(super) type Link = (NodeId, NodeId);
+
+/// Returns the port of a node for clients. The last two digits of each port are the id of its node.
+pub(super) fn client_port(node: NodeId) -> u16 {
+    9000 + u16::try_from(node).unwrap()
+}
+
+/// Returns the port of a node for controllers.
+pub(super) fn controller_port(node: NodeId) -> u16 {
+    client_port(node) + 100
+}
+
+/// Waits for a number of milliseconds of the simulation's time.
+pub(super) async fn pass(millis: usize) {
+    SystemClock::shared().sleep(Duration::from_millis(millis as u64)).await;
+}
+
+/// All links.
+pub(super) struct Wires {
+    listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<BoxStream>>>,
+    cut: watch::Sender<BTreeSet<Link>>,
+    choose: Mutex<Box<dyn FnMut(usize) -> usize + Send>>,
+}
+
+impl Wires {
+    pub(super) fn new(seed: u64) -> Arc<Wires> {
+        let choose = Mutex::new(Box::new(choices(seed)) as Box<_>);
+        Arc::new(Wires { listeners: Mutex::default(), cut: watch::Sender::default(), choose })
+    }
+
+    /// Returns a random number below `count`.
+    pub(super) fn one_of(&self, count: usize) -> usize {
+        (self.choose.lock().unwrap())(count)
+    }
+
+    /// Cuts these links, and repairs all others.
+    pub(super) fn cut(&self, links: BTreeSet<Link>) {
+        self.cut.send_replace(links);
+    }
+
+    /// Returns the transport of a node.
+    pub(super) fn of(self: &Arc<Self>, node: NodeId) -> SharedTransport {
+        Arc::new(Interface { wires: self.clone(), node })
+    }
+
+    /// Waits until a packet has passed a link.
+    async fn cross(&self, link: Link) {
+        pass(self.one_of(4)).await;
+        if self.cut.borrow().contains(&link) {
+            self.cut.subscribe().wait_for(|cut| !cut.contains(&link)).await.map(drop).unwrap();
+            pass(self.one_of(3_000)).await;
+        }
+    }
+
+    /// Carries one direction of a connection, and its end.
+    async fn carry(self: Arc<Self>, link: Link, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+        let mut buffer = vec![0; BUFFER];
+        loop {
+            let count = from.read(&mut buffer).await.unwrap_or(0);
+            self.cross(link).await;
+            if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
+                let _ = to.shutdown().await;
+                return;
+            }
+        }
+    }
+}
+
+struct Interface {
+    wires: Arc<Wires>,
+    node: NodeId,
+}
+
+impl std::fmt::Debug for Interface {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the network interface of node {}", self.node)
+    }
+}
+
+impl Transport for Interface {
+    fn bind<'a>(&'a self, _: &'a str, port: u16) -> Pending<'a, Box<dyn Listener>> {
+        let (sender, streams) = mpsc::unbounded_channel();
+        self.wires.listeners.lock().unwrap().insert(port, sender);
+        let listener: Box<dyn Listener> = Box::new(Port { port, streams: streams.into() });
+        Box::pin(async { Ok(listener) })
+    }
+
+    fn connect<'a>(&'a self, _: &'a str, port: u16) -> Pending<'a, BoxStream> {
+        Box::pin(async move {
+            let (wires, other) = (&self.wires, NodeId::from(port % 100));
+            wires.cross((self.node, other)).await;
+            wires.cross((other, self.node)).await;
+            let ((ours, near), (theirs, far)) = (tokio::io::duplex(BUFFER), tokio::io::duplex(BUFFER));
+            let listener = wires.listeners.lock().unwrap().get(&port).cloned();
+            listener.and_then(|it| it.send(Box::new(theirs)).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let ((from_near, to_near), (from_far, to_far)) = (tokio::io::split(near), tokio::io::split(far));
+            tokio::spawn(wires.clone().carry((self.node, other), from_near, to_far));
+            tokio::spawn(wires.clone().carry((other, self.node), from_far, to_near));
+            Ok(Box::new(ours) as BoxStream)
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Port {
+    port: u16,
+    streams: tokio::sync::Mutex<mpsc::UnboundedReceiver<BoxStream>>,
+}
+
+impl Listener for Port {
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(SocketAddr::from(([127, 0, 0, 1], self.port)))
+    }
+
+    fn limit_send_buffer(&self, _: usize) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn accept(&self) -> Pending<'_, (BoxStream, SocketAddr)> {
+        Box::pin(async move {
+            let stream = self.streams.lock().await.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?;
+            Ok((stream, SocketAddr::from(([127, 0, 0, 1], 1))))
+        })
+    }
+}
