@@ -70,6 +70,8 @@ pub struct Connection {
     /// Held by the request that may write now. Requests start in their order and this lock is fair, so the writes of
     /// one connection are appended in the order in which they were sent, even if the first of them must open a log.
     pub(super) turn: tokio::sync::Mutex<RefusedBatches>,
+    /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
+    pub(super) reading: tokio::sync::Mutex<()>,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
     pub(super) was_held: AtomicBool,
     /// Locked by the request that is held or delayed, so that no later one overtakes it.

@@ -184,6 +184,7 @@ impl Broker {
             waited: AtomicU64::new(0),
             _counted: counted,
             turn: tokio::sync::Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
             was_held: AtomicBool::new(false),
             held: tokio::sync::Mutex::default(),
         })

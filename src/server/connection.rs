@@ -44,14 +44,20 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
 
-/// The kinds of requests that may begin while this one is in progress.
+/// The kind of a request, which decides what may begin while it is in progress. No response may show an older state than
+/// the one before it, so a request that reads overlaps only with those that keep their order themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overlap {
-    /// Any request: a fetch may wait for a long time, and its order does not matter to later requests.
-    Any,
-    /// Another produce request: records are appended in the order of the requests, and only the replication is awaited.
-    Appends,
-    /// None.
+    /// Brokers and controllers share a connection for independent requests.
+    BetweenNodes,
+    /// Records are appended in the order of the requests, and only the replication is awaited.
+    Produce,
+    /// Fetches read in the order of the requests, and the next one of a session ends the wait of the one before it.
+    Fetch,
+    /// The next request of its session ends its wait.
+    ShareFetch,
+    ShareAcknowledge,
+    /// Nothing begins while it is in progress.
     None,
 }
 
@@ -59,18 +65,22 @@ impl Overlap {
     fn of(listener: Listener, frame: &[u8]) -> Overlap {
         let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
         match key {
-            // Brokers and controllers share a connection for independent requests.
-            _ if listener == Listener::Controller => Overlap::Any,
-            // Acknowledgements that follow a ShareFetch end its wait.
-            Some(ApiKey::Fetch | ApiKey::ShareFetch) => Overlap::Any,
-            Some(ApiKey::Produce) => Overlap::Appends,
+            _ if listener == Listener::Controller => Overlap::BetweenNodes,
+            Some(ApiKey::Produce) => Overlap::Produce,
+            Some(ApiKey::Fetch) => Overlap::Fetch,
+            Some(ApiKey::ShareFetch) => Overlap::ShareFetch,
+            Some(ApiKey::ShareAcknowledge) => Overlap::ShareAcknowledge,
             _ => Overlap::None,
         }
     }
 
     /// Returns whether `next` may begin while a request of this kind is in progress.
     fn allows(self, next: Overlap) -> bool {
-        self == Overlap::Any || (self == Overlap::Appends && next == Overlap::Appends)
+        match self {
+            Overlap::BetweenNodes | Overlap::Produce | Overlap::Fetch => next == self,
+            Overlap::ShareFetch => matches!(next, Overlap::ShareFetch | Overlap::ShareAcknowledge),
+            Overlap::ShareAcknowledge | Overlap::None => false,
+        }
     }
 }
 
@@ -465,9 +475,10 @@ mod tests {
             drop(slots);
             has_begun.await.is_ok()
         };
-        assert!(begins(Overlap::Any, Overlap::None).await, "a fetch waits for records, and changes nothing");
-        assert!(begins(Overlap::Appends, Overlap::Appends).await);
-        assert!(!begins(Overlap::Appends, Overlap::None).await, "it may ask for the offset of what is appended");
-        assert!(!begins(Overlap::None, Overlap::Any).await);
+        assert!(begins(Overlap::Produce, Overlap::Produce).await);
+        assert!(begins(Overlap::ShareFetch, Overlap::ShareAcknowledge).await);
+        assert!(!begins(Overlap::Fetch, Overlap::None).await, "it may ask for an offset that the fetch then passes");
+        assert!(!begins(Overlap::Produce, Overlap::None).await, "it may ask for the offset of what is appended");
+        assert!(!begins(Overlap::None, Overlap::Fetch).await);
     }
 }

@@ -145,15 +145,14 @@ async fn replies_leave_in_the_order_of_the_requests() {
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;
     client.create_topic("t").await;
-    // The fetch waits for the produce request behind it, and is still answered first.
     client.send(&fetch("t", 0, 600_000), 11).await;
-    client.send(&produce("t", &["x"]), 9).await;
+    client.send(&produce("t", &["second"]), 9).await;
+    // As in Kafka, the produce request waits for the fetch, so a record from another connection is the first.
+    Client::connect(&broker).await.ask(&produce("t", &["first"]), 9).await;
     let (first, fetched) = client.receive::<FetchRequest>(11).await;
-    let (second, _) = client.receive::<ProduceRequest>(9).await;
-    assert_eq!(
-        (first + 1, values(&fetched.responses[0].partitions[0].records.clone().unwrap())),
-        (second, vec!["x".to_owned()])
-    );
+    let (second, produced) = client.receive::<ProduceRequest>(9).await;
+    assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["first"]);
+    assert_eq!((second, produced.responses[0].partition_responses[0].base_offset), (first + 1, 1));
     broker.stop().await.unwrap();
 }
 

@@ -15,6 +15,7 @@
 //!               that sends its rack is directed to an in-sync replica there, if replica.selector.class says so
 //!   long poll   with less than min.bytes and no error, the response waits for max.wait. It does not wait if a limit or
 //!               the end of a segment leaves out more records, because waiting would not make it larger
+//!   order       a fetch reads when the earlier ones of its connection have their responses
 //!   first       the first batch is sent even if it is larger than every limit, because otherwise its reader would be
 //!               stuck
 //!   limits      max.bytes over all partitions, partition max.bytes for each; both cut at a batch
@@ -32,9 +33,11 @@
 
 mod remote;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{maybe_done, poll_immediate};
 use strandline_common::ids::{NodeId, Offset};
 use strandline_log::AbortedTxn;
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
@@ -72,6 +75,9 @@ pub(super) async fn handle(
     request: FetchRequest,
 ) -> Outcome<FetchResponse> {
     let (clock, metadata) = (&partitions.node.clock, &partitions.metadata);
+    // It takes its place in the line at once, and waits for its turn after its session has woken the fetch before it.
+    let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
+    poll_immediate(turn.as_mut()).await;
     let sessions: &FetchSessions = context.part();
     let by_id = context.version >= 13;
     let (node, broker_epoch) = match context.version {
@@ -85,7 +91,8 @@ pub(super) async fn handle(
     if by_id
         && node >= 0
         && !is_denied
-        && let Some(outcome) = fetch_replica::handle(partitions, context, &request, (node, broker_epoch)).await
+        && let Some(outcome) =
+            fetch_replica::handle(partitions, context, &request, (node, broker_epoch), turn.as_mut()).await
     {
         return outcome;
     }
@@ -129,6 +136,7 @@ pub(super) async fn handle(
             }
         }
     }
+    turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
     let reader = match node {
         0.. => Reader::Replica { node, broker_epoch, noted: false },

@@ -24,12 +24,14 @@ use crate::fetching::long_poll::{self, LongPoll};
 use crate::fetching::throttling::Throttling;
 use crate::partitions::Partitions;
 
-/// Handles a follower's fetch if it has a session or may open one; `None` if the request must be handled without one.
+/// Handles a follower's fetch if it has a session or may open one; `None` if the request must be handled without one. It
+/// reads after `turn` has ended.
 pub(super) async fn handle(
     partitions: &Partitions,
     context: &Context,
     request: &FetchRequest,
     (node, broker_epoch): (NodeId, i64),
+    turn: impl Future<Output = ()>,
 ) -> Option<Outcome<FetchResponse>> {
     let sessions: &FollowerSessions = context.part();
     let (session_id, epoch) = (request.session_id, request.session_epoch);
@@ -54,6 +56,7 @@ pub(super) async fn handle(
             Err(error_code) => return Some(Outcome::Reply(FetchResponse { error_code, ..Default::default() })),
         }
     };
+    turn.await;
     let mut pass = Pass {
         partitions,
         step: &step,
