@@ -237,9 +237,14 @@ impl Partition {
         let mut inner = self.inner.lock();
         let Role::Leading(leadership) = &mut inner.role else { return };
         let effects = work(leadership);
+        let has_new_isr = leadership.partition_epoch() != self.partition_epoch();
         self.show(&inner);
         drop(inner);
         self.apply_effects(effects);
+        if has_new_isr {
+            // A replica that was removed from the ISR must fetch again to rejoin.
+            self.wake_followers();
+        }
     }
 
     /// Returns a function that checks whether a broker may join the ISR.

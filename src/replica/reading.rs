@@ -153,7 +153,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_again_as_replica(&self, from: FetchFrom) -> Result<Fetched, FetchError> {
+    pub fn fetch_again_as_replica(&self, node: NodeId, from: FetchFrom) -> Result<Fetched, FetchError> {
         self.check_leader_epoch(from.current_leader_epoch)?;
         self.check_leader()?;
         if self.has_moved_on(&from)
@@ -164,7 +164,11 @@ impl Partition {
         if self.is_remote(from.offset) {
             return Err(FetchError::Tiered(from.offset));
         }
-        self.read(from, Offset::MAX)
+        Ok(Fetched { is_in_sync: self.is_in_sync(node), ..self.read(from, Offset::MAX)? })
+    }
+
+    fn is_in_sync(&self, node: NodeId) -> bool {
+        matches!(&self.inner.lock().role, Role::Leading(leadership) if leadership.is_in_sync(node))
     }
 
     /// Returns whether the record at `offset` is in the object store, and not on this disk.
@@ -180,11 +184,7 @@ impl Partition {
             return None;
         }
         let free_at = self.shared_state.throttles.leader.free_at(now)?;
-        let is_in_sync = match &self.inner.lock().role {
-            Role::Leading(leadership) => leadership.is_in_sync(node),
-            Role::Following => false,
-        };
-        (!is_in_sync).then_some(free_at)
+        (!self.is_in_sync(node)).then_some(free_at)
     }
 
     /// Returns the follower from which a consumer should read `offset`. Of the followers that are `near` the consumer,

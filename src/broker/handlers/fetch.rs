@@ -344,7 +344,7 @@ impl Pass<'_> {
         let fetched = match self.reader {
             Reader::Consumer { nearby: false } => partition.fetch(from),
             Reader::Consumer { nearby: true } => partition.fetch_nearby(from),
-            Reader::Replica { noted: true, .. } => partition.fetch_again_as_replica(from),
+            Reader::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
             Reader::Replica { node, broker_epoch, .. } => {
                 let replica = ReplicaFetch { node, broker_epoch, log_start_offset: target.log_start_offset };
                 partition.fetch_as_replica(replica, from, self.now)

@@ -6,7 +6,7 @@
 //!
 //! [`follower_sessions`]: crate::fetching::follower_sessions
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub(super) async fn handle(
         broker_epoch,
         now,
         limit: request.max_bytes.clamp(0, partitions.fetch_max_bytes()) as usize,
-        noted: HashMap::new(),
+        noted: HashSet::new(),
         found: Found::default(),
     };
     pass.look();
@@ -138,8 +138,8 @@ struct Pass<'a> {
     broker_epoch: i64,
     now: Duration,
     limit: usize,
-    /// The partitions for which the position was recorded, and whether the follower is in sync there.
-    noted: HashMap<Key, bool>,
+    /// The partitions for which the position was recorded.
+    noted: HashSet<Key>,
     found: Found,
 }
 
@@ -188,7 +188,7 @@ fn look_at(
     replica: ReplicaFetch,
     (requested_at, now): (Duration, Duration),
     limit: usize,
-    noted: &mut HashMap<Key, bool>,
+    noted: &mut HashSet<Key>,
     found: &mut Found,
 ) {
     entry.begin();
@@ -211,14 +211,14 @@ fn look_at(
         min_one: found.bytes == 0,
         read_committed: false,
     };
-    let fetched = match noted.get(&entry.key) {
-        Some(_) => partition.fetch_again_as_replica(from),
-        None => {
+    let fetched = match noted.insert(entry.key) {
+        false => partition.fetch_again_as_replica(replica.node, from),
+        true => {
             let replica = ReplicaFetch { log_start_offset: target.log_start_offset, ..replica };
             partition.fetch_as_replica(replica, from, requested_at)
         }
     };
-    let is_in_sync = *noted.entry(entry.key).or_insert(fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync));
+    let is_in_sync = fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync);
     let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
     let mut data = partition_data(target, fetched);
     let withheld = found.throttling.withhold(partition, replica.node, &mut data, now);

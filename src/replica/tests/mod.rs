@@ -127,7 +127,7 @@ impl LeaderLink for Call {
                             Ok(found) if found.records.is_empty() && found.diverging_epoch.is_none() => {
                                 let news = found.high_watermark > requested.high_watermark
                                     || found.log_start_offset > requested.log_start_offset;
-                                fetched = partition.fetch_again_as_replica(from);
+                                fetched = partition.fetch_again_as_replica(replica.node, from);
                                 let empty = fetched.as_ref().is_ok_and(|fetched| fetched.records.is_empty());
                                 if news || !empty {
                                     break;
@@ -136,7 +136,7 @@ impl LeaderLink for Call {
                             _ => break,
                         }
                         waiter.woken().await;
-                        fetched = partition.fetch_again_as_replica(from);
+                        fetched = partition.fetch_again_as_replica(replica.node, from);
                     }
                     // A broker that was cut off in the meantime gets no response.
                     self.leader()?;
