@@ -1,63 +1,99 @@
 //! The name constraints of CAs (RFC 5280, section 4.2.1.10), applied to a host that is only in a common name; and the key
 //! usages of a client's chain.
+//!
+//! The limits of a CA apply only to the chains that it has signed, so a chain is followed by its signatures, not by its names.
 
 use std::net::IpAddr;
 
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::{GeneralSubtree, KeyUsage};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// Returns whether every CA above a certificate may sign for this host. Of several CAs with one name, all must.
-pub(crate) fn allow<'a>(
-    certificate: &X509Certificate<'_>,
-    known: impl Iterator<Item = &'a CertificateDer<'a>>,
-    host: &ServerName<'_>,
-) -> bool {
-    above(certificate, known).iter().all(|ca| may_sign(ca, host))
+/// How many of the presented certificates count. This bounds the signatures that a peer can make a node check.
+const MAX_PRESENTED: usize = 16;
+
+/// The CAs from which the chain of a certificate is built.
+pub(crate) struct Authorities<'a> {
+    pub(crate) provider: &'a CryptoProvider,
+    pub(crate) presented: &'a [CertificateDer<'a>],
+    pub(crate) trusted: &'a [CertificateDer<'a>],
+    pub(crate) now: UnixTime,
 }
 
-/// Returns whether the key usages and the name constraints allow a client's certificate; rustls checks neither the first,
-/// nor a common name. As in OpenSSL, that name counts if it looks like a host and there are no alternative names.
-pub(crate) fn allow_client<'a>(
-    der: &CertificateDer<'_>,
-    presented: &'a [CertificateDer<'a>],
-    trusted: &'a [CertificateDer<'a>],
-) -> bool {
-    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
-    let may = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
-        certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
-    };
-    let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
-    // A host is ASCII, so without the zeros of UTF-16 and UTF-32 it is the same in every type of string.
-    let text = |name: &[u8]| name.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>();
-    let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
-    let mut hosts =
-        names.filter(|name| !has_names && name.contains('.')).filter_map(|name| ServerName::try_from(name).ok());
-    may(&certificate, KeyUsage::digital_signature)
-        && above(&certificate, presented.iter()).iter().all(|ca| may(ca, KeyUsage::key_cert_sign))
-        && above(&certificate, trusted.iter().chain(presented)).iter().all(is_for_clients)
-        && hosts.all(|host| allow(&certificate, presented.iter().chain(trusted), &host))
+impl Authorities<'_> {
+    /// Returns whether a certificate has a chain in which every CA may sign for this host.
+    pub(crate) fn allow(&self, certificate: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
+        self.has_chain(certificate, |ca, _| may_sign(ca, host))
+    }
+
+    /// Returns whether the key usages and the name constraints allow a client's certificate; rustls checks neither the first,
+    /// nor a common name. As in OpenSSL, that name counts if it looks like a host and there are no alternative names.
+    pub(crate) fn allow_client(&self, der: &CertificateDer<'_>) -> bool {
+        let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+        let may = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
+            certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
+        };
+        let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
+        // A host is ASCII, so without the zeros of UTF-16 and UTF-32 it is the same in every type of string.
+        let text =
+            |name: &[u8]| name.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>();
+        let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
+        let hosts = names.filter(|name| !has_names && name.contains('.'));
+        let hosts: Vec<ServerName<'_>> = hosts.filter_map(|name| ServerName::try_from(name).ok()).collect();
+        may(&certificate, KeyUsage::digital_signature)
+            && self.has_chain(&certificate, |ca, is_trusted| {
+                (is_trusted || may(ca, KeyUsage::key_cert_sign))
+                    && is_for_clients(ca)
+                    && hosts.iter().all(|host| may_sign(ca, host))
+            })
+    }
+
+    /// Returns whether signatures lead from a certificate to a trusted CA that no other trusted one has signed, only through
+    /// CAs that `allows`. Its second argument is whether the CA is trusted itself.
+    fn has_chain(
+        &self,
+        certificate: &X509Certificate<'_>,
+        allows: impl Fn(&X509Certificate<'_>, bool) -> bool,
+    ) -> bool {
+        let parse = |der| X509Certificate::from_der(der).ok().map(|(_, ca)| ca);
+        let now = i64::try_from(self.now.as_secs()).unwrap_or(i64::MAX);
+        let is_current = |ca: &X509Certificate<'_>| {
+            (ca.validity().not_before.timestamp()..=ca.validity().not_after.timestamp()).contains(&now)
+        };
+        let trusted: Vec<_> = self.trusted.iter().filter_map(|der| parse(der)).collect();
+        let presented = self.presented.iter().take(MAX_PRESENTED).filter_map(|der| parse(der));
+        let presented: Vec<_> = presented.filter(|ca| ca.is_ca() && is_current(ca)).collect();
+        let is_root = |ca: &X509Certificate<'_>| {
+            ca.issuer().as_raw() == ca.subject().as_raw() || !trusted.iter().any(|other| self.has_signed(other, ca))
+        };
+        let mut unused: Vec<_> =
+            trusted.iter().map(|ca| (ca, true)).chain(presented.iter().map(|ca| (ca, false))).collect();
+        let mut reached = vec![certificate];
+        while let Some(below) = reached.pop() {
+            for (ca, is_trusted) in unused.extract_if(.., |(ca, _)| self.has_signed(ca, below)) {
+                if allows(ca, is_trusted) {
+                    if is_trusted && is_root(ca) {
+                        return true;
+                    }
+                    reached.push(ca);
+                }
+            }
+        }
+        false
+    }
+
+    fn has_signed(&self, ca: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+        let (key, signature) = (&ca.public_key().subject_public_key.data, &certificate.signature_value.data);
+        let mut algorithms = self.provider.signature_verification_algorithms.all.iter();
+        ca.subject().as_raw() == certificate.issuer().as_raw()
+            && algorithms.any(|it| it.verify_signature(key, certificate.tbs_certificate.as_ref(), signature).is_ok())
+    }
 }
 
 /// Returns whether a CA's extended key usage allows clients. rustls checks it in all CAs but the trusted one.
 fn is_for_clients(ca: &X509Certificate<'_>) -> bool {
     ca.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
-}
-
-/// Returns the CAs above a certificate.
-fn above<'a>(
-    certificate: &X509Certificate<'_>,
-    known: impl Iterator<Item = &'a CertificateDer<'a>>,
-) -> Vec<X509Certificate<'a>> {
-    let mut others: Vec<_> = known.filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
-    let (mut issuers, mut found) = (vec![certificate.issuer().as_raw().to_vec()], Vec::new());
-    while let Some(issuer) = issuers.pop() {
-        for ca in others.extract_if(.., |other| other.subject().as_raw() == issuer) {
-            issuers.push(ca.issuer().as_raw().to_vec());
-            found.push(ca);
-        }
-    }
-    found
 }
 
 fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {

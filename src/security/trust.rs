@@ -21,10 +21,11 @@ use tokio_rustls::rustls::{
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
+use super::SetupError;
+use super::constraints::Authorities;
 use super::identity::bits;
 use super::rewritten::{Owner, Rewritten, in_version_3};
 use super::tls::roots;
-use super::{SetupError, constraints};
 
 /// The algorithms of signatures that are not accepted, by their numbers.
 const WEAK_SIGNATURES: [(&str, &str); 3] =
@@ -74,11 +75,13 @@ impl Trust {
         der: &CertificateDer<'_>,
         presented: &[CertificateDer<'_>],
         name: &ServerName<'_>,
+        now: UnixTime,
     ) -> bool {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
         certificate.subject_alternative_name().is_ok_and(|names| names.is_none())
             && is_for(&certificate, name)
-            && constraints::allow(&certificate, presented.iter().chain(&self.trusted), name)
+            && Authorities { provider: &self.provider, presented, trusted: &self.trusted, now }
+                .allow(&certificate, name)
     }
 
     /// Checks a certificate that is trusted itself.
@@ -117,7 +120,7 @@ impl ServerCertVerifier for Trust {
             // The name is compared last: everything else is right.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_name || self.has_common_name(end_entity, intermediates, server_name) => {
+            )) if !self.checks_name || self.has_common_name(end_entity, intermediates, server_name, now) => {
                 Ok(ServerCertVerified::assertion())
             }
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
@@ -285,13 +288,15 @@ impl ClientCertVerifier for ClientTrust {
             }
             verified => verified,
         };
+        let authorities =
+            Authorities { provider: &self.provider, presented: intermediates, trusted: &self.trusted, now };
         match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
             {
                 current(end_entity, now).map(|_| ClientCertVerified::assertion())
             }
-            Ok(_) if !constraints::allow_client(end_entity, intermediates, &self.trusted) => {
+            Ok(_) if !authorities.allow_client(end_entity) => {
                 let reason = "its key usage, that of a CA, or a CA's name constraints do not allow this client";
                 Err(CertificateError::Other(OtherError(Arc::new(Weak(reason.to_owned())))).into())
             }
@@ -442,6 +447,24 @@ mod tests {
             let verified =
                 ClientTrust::new(provider(), vec![root], true).unwrap().verify_client_cert(&leaf, &[intermediate], now);
             assert_eq!(verified.is_ok(), usage == ClientAuth, "{usage:?} in certificate {restricted}");
+        }
+    }
+
+    #[test]
+    fn two_cas_with_one_name_do_not_share_their_limits() {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        let limits: [fn(&mut rcgen::CertificateParams); 2] = [
+            |ca| ca.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth],
+            |ca| {
+                let permitted_subtrees = vec![rcgen::GeneralSubtree::DnsName("b.test".to_owned())];
+                ca.name_constraints = Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+            },
+        ];
+        for (limit, ca) in limits.into_iter().flat_map(|limit| [(limit, 0), (limit, 1)]) {
+            let (free, limited) = (chain("app.a.test", |_| ()), chain("app.a.test", |all| limit(&mut all[ca])));
+            let trust = ClientTrust::new(provider(), [&limited[..2], &free[..2]].concat(), true).unwrap();
+            let is_accepted = |leaf| trust.verify_client_cert(leaf, &free[..2], now).is_ok();
+            assert_eq!((is_accepted(&free[2]), is_accepted(&limited[2])), (true, false), "limits in CA {ca}");
         }
     }
 
