@@ -38,11 +38,17 @@ impl Acceptor {
                  principal=\"kafka/HOST@REALM\"; or enable other mechanisms"
             ))
         })?;
-        Ok(Acceptor {
+        let acceptor = Acceptor {
             keytab: keytab(&format!("keyTab in {name}"), &path)?,
             principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
             rules: Rules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
-        })
+        };
+        // The keytab may get the key later, and the listener's other mechanisms work without it.
+        if let Err(Problem { text, .. }) = acceptor.begin() {
+            let principal = acceptor.principal.as_deref().unwrap_or("any principal");
+            tracing::warn!("logins by Kerberos will fail: keyTab in {name} gives no key of {principal}: {text}");
+        }
+        Ok(acceptor)
     }
 
     fn begin(&self) -> Result<(Context, Credential), Problem> {
