@@ -22,26 +22,26 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// A voter counts as lost if the leader has had no contact with it for this long. It is also how long to wait for it.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// What has happened to the vote of a node.
+/// Why a vote stays while other voters are down.
+const NO_MAJORITY: &str = "too few of the other voters run: start them first";
+
+/// What happens to the vote of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Vote {
-    /// It had none.
-    None,
-    /// It was removed, or would be. These voters remain.
+    /// It is removed. These voters remain.
     Removed(Vec<NodeId>),
     /// It stays, for this reason.
     Kept(&'static str),
 }
 
 impl Vote {
-    /// Returns a sentence about it, if there is anything to report.
-    pub fn note(&self, id: NodeId) -> Option<String> {
+    /// Returns a sentence about it.
+    pub(super) fn note(&self, id: NodeId) -> String {
         match self {
-            Vote::None => None,
             Vote::Removed(voters) => {
-                Some(format!("node {id} loses its vote in the metadata quorum: the voters are then {voters:?}"))
+                format!("node {id} loses its vote in the metadata quorum: the voters are then {voters:?}")
             }
-            Vote::Kept(why) => Some(format!("node {id} keeps its vote in the metadata quorum, because {why}")),
+            Vote::Kept(why) => format!("node {id} keeps its vote in the metadata quorum, because {why}"),
         }
     }
 }
@@ -76,45 +76,43 @@ impl Admin {
         Ok(Some(format!("broker {id} is not cordoned, so it may get replicas of new topics: {why}")))
     }
 
-    /// Removes the vote of a node, unless the quorum would then lack a majority. With `dry_run` nothing changes.
+    /// Returns what happens to the votes of these nodes if they leave, in the order of the changes.
+    pub(super) async fn plan_votes(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, Vote)>> {
+        let clock = &self.network.connector().clock;
+        let deadline = clock.monotonic() + SILENCE;
+        loop {
+            let quorum = match self.describe_quorum().await {
+                // The cluster has no quorum of this kind.
+                Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
+                quorum => quorum?,
+            };
+            let brokers = self.describe_brokers().await?;
+            let fenced: Vec<NodeId> = brokers.iter().filter(|one| one.is_fenced).map(|one| one.broker.id).collect();
+            let plan = plan_votes(&quorum, leaving, &fenced);
+            // A new leader has not had contact with the voters yet.
+            if plan.iter().all(|(_, vote)| *vote != Vote::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
+                return Ok(plan);
+            }
+            clock.sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// Removes the votes of these nodes, as far as the quorum keeps a majority.
     ///
     /// # Errors
     /// The errors of the requests.
-    pub async fn retire_voter(&self, id: NodeId, dry_run: bool) -> Result<Vote> {
-        let clock = &self.network.connector().clock;
-        let deadline = clock.monotonic() + SILENCE;
-        let (voter, others) = loop {
-            let quorum = match self.describe_quorum().await {
-                // The cluster has no quorum of this kind.
-                Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vote::None),
-                quorum => quorum?,
-            };
-            let Some(voter) = quorum.voters.iter().find(|voter| voter.id == id).cloned() else { return Ok(Vote::None) };
-            let others: Vec<NodeId> = quorum.voters.iter().map(|voter| voter.id).filter(|other| *other != id).collect();
-            if others.is_empty() {
-                return Ok(Vote::Kept("it is the only voter: add another one first"));
+    pub async fn retire_voters(&self, leaving: &[NodeId]) -> Result<Vec<(QuorumReplica, Vote)>> {
+        let mut plan = self.plan_votes(leaving).await?;
+        for (voter, vote) in plan.iter_mut().filter(|(_, vote)| matches!(vote, Vote::Removed(_))) {
+            let remove = || self.remove_voter(voter.id, voter.directory_id);
+            match offsets::retrying(&self.network, self.timeout, remove).await {
+                // The response to an earlier attempt was lost.
+                Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => {}
+                Err(error) if is_unsupported(&error) => *vote = Vote::Kept("the voters of this cluster are fixed"),
+                removed => removed?,
             }
-            let brokers = self.describe_brokers().await?;
-            let fenced: Vec<NodeId> = brokers.iter().filter(|one| one.is_fenced).map(|one| one.broker.id).collect();
-            if has_majority_without(&quorum, id, &fenced) {
-                break (voter, others);
-            }
-            // A new leader has not had contact with the voters yet.
-            if clock.monotonic() > deadline {
-                return Ok(Vote::Kept("too few of the other voters run: start them first"));
-            }
-            clock.sleep(ASK_AGAIN).await;
-        };
-        if dry_run {
-            return Ok(Vote::Removed(others));
         }
-        match offsets::retrying(&self.network, self.timeout, || self.remove_voter(id, voter.directory_id)).await {
-            Ok(()) => Ok(Vote::Removed(others)),
-            // The response to an earlier attempt was lost.
-            Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => Ok(Vote::Removed(others)),
-            Err(error) if is_unsupported(&error) => Ok(Vote::Kept("the voters of this cluster are fixed")),
-            Err(error) => Err(error),
-        }
+        Ok(plan)
     }
 
     /// Removes the registrations of a node that is stopped and has neither replicas nor a vote: as a broker, and as a
@@ -233,15 +231,30 @@ fn is_unsupported(error: &ClientError) -> bool {
     matches!(error, ClientError::UnsupportedVersion { .. }) || error.code() == Some(ErrorCode::UNSUPPORTED_VERSION)
 }
 
-/// Returns whether a majority of the voters besides `id` runs.
-fn has_majority_without(quorum: &Quorum, id: NodeId, fenced: &[NodeId]) -> bool {
+/// Returns the votes of the leaving voters. Each is removed if a majority of the remaining voters runs. Voters that are down
+/// go first, because that helps the majority.
+fn plan_votes(quorum: &Quorum, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, Vote)> {
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
     let is_recent = |fetch: i64| newest - fetch < SILENCE.as_millis() as i64;
-    let runs = |voter: &&QuorumReplica| {
+    let runs = |voter: &QuorumReplica| {
         voter.id == quorum.leader || voter.last_fetch.is_some_and(is_recent) && !fenced.contains(&voter.id)
     };
-    let others = || quorum.voters.iter().filter(|voter| voter.id != id);
-    others().filter(runs).count() * 2 > others().count()
+    let mut going: Vec<_> = quorum.voters.iter().filter(|voter| leaving.contains(&voter.id)).collect();
+    going.sort_by_key(|voter| (runs(voter), leaving.iter().position(|id| *id == voter.id)));
+    let mut voters: Vec<_> = quorum.voters.iter().collect();
+    let decide = |voter: &QuorumReplica| {
+        let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
+        let vote = if others.is_empty() {
+            Vote::Kept("it is the only voter: add another one first")
+        } else if others.iter().filter(|other| runs(other)).count() * 2 <= others.len() {
+            Vote::Kept(NO_MAJORITY)
+        } else {
+            voters = others;
+            Vote::Removed(voters.iter().map(|voter| voter.id).collect())
+        };
+        (voter.clone(), vote)
+    };
+    going.into_iter().map(decide).collect()
 }
 
 #[cfg(test)]
@@ -251,18 +264,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_goes_only_if_most_other_voters_run() {
-        let quorum = |last_of_3| {
+    fn a_vote_goes_only_if_most_remaining_voters_run() {
+        let plan = |last_of_3, leaving: &[NodeId], fenced: &[NodeId]| -> Vec<(NodeId, Vote)> {
             let voter =
                 |id, last_fetch| QuorumReplica { id, directory_id: Uuid::ZERO, log_end_offset: None, last_fetch };
             let voters = vec![voter(1, Some(60_000)), voter(2, Some(59_900)), voter(3, last_of_3)];
-            Quorum { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() }
+            let quorum = Quorum { leader: 1, epoch: 1, high_watermark: 0, voters, observers: Vec::new() };
+            plan_votes(&quorum, leaving, fenced).into_iter().map(|(voter, vote)| (voter.id, vote)).collect()
         };
-        assert!(has_majority_without(&quorum(Some(59_000)), 2, &[]));
-        assert!(!has_majority_without(&quorum(Some(59_000)), 2, &[3]));
+        let left = |voters: &[NodeId]| Vote::Removed(voters.to_vec());
+        assert_eq!(plan(Some(59_000), &[2, 1, 4], &[]), [(2, left(&[1, 3])), (1, left(&[3]))]);
+        assert_eq!(plan(Some(59_000), &[2], &[3]), [(2, Vote::Kept(NO_MAJORITY))]);
         for last_of_3 in [Some(50_000), None] {
-            assert!(!has_majority_without(&quorum(last_of_3), 2, &[]));
-            assert!(has_majority_without(&quorum(last_of_3), 3, &[]));
+            assert_eq!(plan(last_of_3, &[2], &[]), [(2, Vote::Kept(NO_MAJORITY))]);
+            assert_eq!(plan(last_of_3, &[2, 3], &[]), [(3, left(&[1, 2])), (2, left(&[1]))]);
         }
     }
 }

@@ -98,7 +98,7 @@ impl LocalCluster {
             report => report?,
         };
         self.fill_voters(admin, Some(id)).await?;
-        if let Vote::Kept(why) = admin.retire_voter(id, false).await? {
+        if let [(_, Vote::Kept(why))] = admin.retire_voters(&[id]).await?.as_slice() {
             return Err(LocalError::Members(format!("broker {id} is empty, and keeps its vote, because {why}")));
         }
         self.voters.lock().retain(|voter| voter.id != id);

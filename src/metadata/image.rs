@@ -284,11 +284,18 @@ impl Image {
 
     /// Returns whether a broker gets no new replicas, because its only log dir is in `cordoned.log.dirs` (KIP-1066).
     pub fn is_cordoned(&self, id: NodeId) -> bool {
+        self.dynamic_cordon(id).unwrap_or_else(|| self.broker(id).is_some_and(|broker| broker.starts_cordoned))
+    }
+
+    /// Returns whether a broker was cordoned while it ran, as a drain does it.
+    pub fn is_drained(&self, id: NodeId) -> bool {
+        self.dynamic_cordon(id) == Some(true)
+    }
+
+    fn dynamic_cordon(&self, id: NodeId) -> Option<bool> {
         let key = strandline_config::broker::CORDONED_LOG_DIRS.name();
-        match self.configs(ResourceType::Broker, &id.to_string()).and_then(|configs| configs.get(key)) {
-            Some(dirs) => !strandline_config::split_list(dirs).is_empty(),
-            None => self.broker(id).is_some_and(|broker| broker.starts_cordoned),
-        }
+        let dirs = self.configs(ResourceType::Broker, &id.to_string())?.get(key)?;
+        Some(!strandline_config::split_list(dirs).is_empty())
     }
 
     /// Iterates over the brokers that are not fenced. Clients see only these.

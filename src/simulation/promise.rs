@@ -24,8 +24,8 @@
 //! killed, because their disks have all records. Kafka guarantees no more than that. Here one of them may also lose its
 //! disk then.
 //!
-//! **A reassignment** that completes leaves all of its replicas in sync. They are never fewer here than
-//! `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment removes the new replicas from the
+//! **A reassignment** that completes leaves all of its replicas in sync, or as many as it began with. They are never fewer
+//! here than `min.insync.replicas`, so the rules above still hold. Cancelling a reassignment removes the new replicas from the
 //! ISR at once. The remaining members may be fewer than `min.insync.replicas`, and all of them may have fallen without
 //! the controller's knowledge, so the simulation does not cancel one then. Without eligible leader replicas, no
 //! reassignment begins while a broker that lost power is not known to be out of sync.

@@ -173,10 +173,14 @@ impl Admin {
             mover.elect_preferred(Some(&report.moves)).await?;
             report.notes.extend(mover.finish().await?);
         }
-        for id in leaving.iter().filter(|_| !keeps_vote) {
-            let vote = self.retire_voter(*id, options.dry_run).await?;
-            report.voters.extend(matches!(vote, Vote::Kept(_)).then_some(*id));
-            report.notes.extend(vote.note(*id));
+        let votes = match (keeps_vote, options.dry_run) {
+            (true, _) => Vec::new(),
+            (false, true) => self.plan_votes(leaving).await?,
+            (false, false) => self.retire_voters(leaving).await?,
+        };
+        for (voter, vote) in votes {
+            report.voters.extend(matches!(vote, Vote::Kept(_)).then_some(voter.id));
+            report.notes.push(vote.note(voter.id));
         }
         Ok(report)
     }

@@ -99,7 +99,10 @@ impl<'a> Mover<'a> {
                 is_moving
             });
             let running = self.admin.running_brokers().await?;
-            let mut needed: BTreeSet<NodeId> = started.iter().flat_map(|one| &one.after).copied().collect();
+            // A move needs its new replicas, and those that stay too if it leaves fewer.
+            let is_needed = |one: &Move, id: &NodeId| one.after.len() < one.before.len() || !one.before.contains(id);
+            let needed = started.iter().flat_map(|one| one.after.iter().filter(move |id| is_needed(one, id)));
+            let mut needed: BTreeSet<NodeId> = needed.copied().collect();
             // A move also needs a source to copy from.
             let without_source = started.iter().filter(|one| !one.before.iter().any(|id| running.contains(id)));
             needed.extend(without_source.flat_map(|one| &one.before));

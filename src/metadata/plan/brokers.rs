@@ -9,8 +9,9 @@
 use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 
+use super::configs::config_record;
 use super::{FEATURES, Plan, Refusal, failover, features};
-use crate::image::{EndpointImage, Image};
+use crate::image::{EndpointImage, Image, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
@@ -162,7 +163,8 @@ pub fn register_broker(image: &Image, registration: &Registration, is_alive: boo
     Ok(records)
 }
 
-/// Removes a broker from the cluster permanently (UnregisterBroker). Other brokers take over its partitions.
+/// Removes a broker from the cluster permanently (UnregisterBroker). Other brokers take over its partitions. Its
+/// configs are deleted, so that a new broker with its id inherits no cordon and no throttle.
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED.
@@ -171,6 +173,9 @@ pub fn unregister_broker(image: &Image, id: NodeId) -> Plan {
         return Err(Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
     let mut records: Vec<_> = failover::lose(image, id, true).collect();
+    let name = id.to_string();
+    let keys = image.configs(ResourceType::Broker, &name).into_iter().flat_map(|configs| configs.keys());
+    records.extend(keys.map(|key| config_record(ResourceType::Broker, &name, key, None)));
     let gone = UnregisterBrokerRecord { broker_id: id, broker_epoch: broker.epoch };
     records.push(MetadataRecord::UnregisterBroker(gone));
     Ok(records)

@@ -3,7 +3,8 @@
 //! The rules are those of Kafka's `PartitionChangeBuilder`:
 //!
 //! ```text
-//! a reassignment   is complete when all remaining replicas are in sync: the others are then removed, from the ISR too
+//! a reassignment   is complete when the added replicas are in sync, or all remaining ones if it leaves fewer: the
+//!                  others are then removed, from the ISR too
 //! the eligible     (KIP-966) while fewer than min.insync.replicas are in sync, the high watermark does not move. A
 //!                  replica that leaves the ISR then has every acknowledged record, and may become leader if no replica
 //!                  is in sync. After an unclean shutdown it may have lost records, and is no longer eligible.
@@ -155,7 +156,7 @@ impl<'a> Change<'a> {
         (record != as_it_was).then_some(record)
     }
 
-    /// Completes a reassignment if all remaining replicas are in sync.
+    /// Completes a reassignment if that leaves as many replicas in sync as it began with, or all of them.
     fn complete(&mut self) {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
@@ -164,7 +165,9 @@ impl<'a> Change<'a> {
             nodes.iter().copied().filter(|node| !self.removing.contains(node)).collect()
         };
         let (replicas, isr) = (staying(&self.replicas), staying(&self.isr));
-        if !replicas.is_empty() && replicas.iter().all(|node| isr.contains(node)) {
+        let added = staying(&self.adding);
+        let awaited = if added.len() < self.removing.len() { &replicas } else { &added };
+        if !isr.is_empty() && awaited.iter().all(|node| isr.contains(node)) {
             (self.replicas, self.isr) = (replicas, isr);
             self.adding.clear();
             self.removing.clear();

@@ -3,7 +3,7 @@
 //! ```text
 //! replicas 1,2,3   target 1,4,5      replicas 1,4,5,2,3   adding 4,5   removing 2,3
 //!                  4 and 5 fetch, and join the ISR one by one
-//!                  1,4,5 in sync     replicas 1,4,5       in the same change in which the last of them joins the ISR
+//!                  4,5 in sync       replicas 1,4,5       in the same change in which the last of them joins the ISR
 //!                  cancelled         replicas 1,2,3       the added replicas are removed again
 //! ```
 //! The old replicas stay in sync until that moment, so the records are never less safe. If the target replicas are

@@ -87,6 +87,15 @@ fn a_move_waits_for_a_lagging_replica() {
 }
 
 #[test]
+fn a_move_does_not_wait_for_a_replica_that_only_stays() {
+    let mut image = cluster(&[&[1, 2, 3]]);
+    [2, 3].into_iter().for_each(|id| fence(&mut image, id));
+    play(&mut image, &move_to(&[1, 4, 3]));
+    in_sync(&mut image, &[1, 4]);
+    assert_eq!(state(&image), (&[1, 4, 3][..], &[1, 4][..], NONE, NONE, 1));
+}
+
+#[test]
 fn a_move_can_be_cancelled() {
     let mut image = cluster(&[&[1, 2, 3]]);
     play(&mut image, &move_to(&[4, 5]));
