@@ -3,6 +3,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`topics`] | create, delete, describe and list topics; add partitions; delete records |
+//! | `usable` | wait until new topics can be used |
 //! | [`configs`] | describe and alter configs |
 //! | [`groups`] | list, describe and delete groups; their offsets |
 //! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
@@ -46,6 +47,7 @@ mod streams_groups;
 pub mod throttle;
 pub mod topics;
 pub mod transactions;
+mod usable;
 pub mod users;
 mod within_quota;
 

@@ -146,6 +146,9 @@ impl Topics {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
                 });
+                if done.is_ok() {
+                    admin.until_usable(std::slice::from_ref(name)).await;
+                }
                 table.write_rows(output, self.json)?;
                 done
             }

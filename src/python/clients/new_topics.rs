@@ -33,7 +33,7 @@ pub(crate) fn create_topics(
     let (admin, source) = (source.asker()?, source.clone());
     let brokers = source.brokers().cloned();
     let making = async move {
-        let each = match brokers {
+        let each = match &brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
         }?;
@@ -42,7 +42,11 @@ pub(crate) fn create_topics(
             Err(error) if !is_accepted(&error) => Err(error),
             _ => Ok(name),
         });
-        names.collect::<Result<Vec<_>, ClientError>>()
+        let names = names.collect::<Result<Vec<_>, ClientError>>()?;
+        if brokers.is_none() {
+            admin.until_usable(&names).await;
+        }
+        Ok::<_, ClientError>(names)
     };
     Ok(Call::new(making, move |py, made| {
         let mut made = made.into_iter().map(|name| Topic::new(&source, &name));

@@ -1,0 +1,69 @@
+//! Waits until new topics can be used. The controller confirms a topic before the brokers have learned of it.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, try_join_all};
+use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
+
+use super::Admin;
+use crate::{Result, offsets};
+
+/// How long a broker that hangs or lags may delay the caller.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How often a broker is asked.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+/// How many partitions of a topic are tried. A leader takes over all its partitions of a topic in one step.
+const MAX_TRIED: usize = 100;
+
+impl Admin {
+    /// Waits until each broker lists these topics with their leaders, and the leaders serve them. The topics exist in any
+    /// case, so a failure is only logged. Topics that this user may not describe are left out.
+    pub fn until_usable<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let problem = tokio::select! {
+                tried = self.try_topics(names) => tried.err().map(|error| error.to_string()),
+                () = self.network.connector().clock.sleep(PATIENCE) => Some(format!("no answer within {PATIENCE:?}")),
+            };
+            if let Some(problem) = problem {
+                tracing::warn!("topics {names:?} are created, but some broker does not serve them yet: {problem}");
+            }
+        })
+    }
+
+    async fn try_topics(&self, names: &[String]) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let listed = self.with_running_brokers(|| async {
+            try_join_all(self.running_brokers().await?.into_iter().map(|id| self.until_listed(id, names))).await
+        });
+        let mut wanted = HashMap::new();
+        for topic in listed.await?.into_iter().next().into_iter().flatten() {
+            let name = topic.name.as_deref().unwrap_or_default();
+            let tried = topic.partitions.iter().rev().take(MAX_TRIED);
+            wanted.extend(tried.map(|one| (TopicPartition::new(name, one.partition_index), offsets::LATEST)));
+        }
+        offsets::list_offsets(&self.network, &wanted, false, PATIENCE).await.map(drop)
+    }
+
+    /// Waits until a broker lists the topics with all their leaders, and returns them.
+    async fn until_listed(&self, id: NodeId, names: &[String]) -> Result<Vec<MetadataResponseTopic>> {
+        let topics = names.iter().map(|name| MetadataRequestTopic { name: Some(name.into()), ..Default::default() });
+        let request =
+            MetadataRequest { topics: Some(topics.collect()), allow_auto_topic_creation: false, ..Default::default() };
+        let is_ready = |topic: &MetadataResponseTopic| match topic.error_code {
+            ErrorCode::NONE => topic.partitions.iter().all(|partition| partition.leader_id >= 0),
+            code => code == ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+        };
+        loop {
+            let response = offsets::retrying(&self.network, PATIENCE, || self.network.call(id, &request)).await?;
+            if response.topics.iter().all(is_ready) {
+                return Ok(response.topics);
+            }
+            self.network.connector().clock.sleep(ASK_AGAIN).await;
+        }
+    }
+}
