@@ -16,7 +16,7 @@ use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, Quor
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 
 use super::error::ControllerError;
-use super::{Controller, wire};
+use super::{Controller, election, wire};
 
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
@@ -42,6 +42,7 @@ impl Controller {
         if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
             tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");
         }
+        self.core.identity.note_stranger(way);
         Err(code)
     }
 
@@ -56,10 +57,11 @@ impl Controller {
                 Ok(request) => request,
                 Err(error) => return refuse(unreadable(&error)),
             };
-            let is_pre_vote = request.vote.leader_id.voted_for.is_none();
-            let is_rival = self.core.peers.candidacy.lock().as_ref().is_some_and(|own| own.refuses(&request.vote));
+            let ballot = election::ballot(&request);
+            let is_rival =
+                self.core.peers.candidacy.lock().as_ref().zip(ballot).is_some_and(|(own, it)| own.refuses(it));
             let lost = self.core.lost_entry();
-            if is_pre_vote || is_rival || request.last_log_id < lost {
+            if ballot.is_none() || is_rival || request.last_log_id < lost {
                 // This waits for the disk, so a vote that is being saved counts.
                 let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
                 state.last_log_id = state.last_log_id.max(lost);

@@ -7,9 +7,10 @@
 //! only bootstrap servers     none: this node has no vote until the quorum that it finds adds it (`joining`)
 //! ```
 //! A voter with an empty log may be new, or may have lost its disk. In the second case, the cluster exists and must not
-//! be created again. So the voter first asks the others. It only creates the cluster if a majority, including itself,
-//! has answered, and none of them has an entry: every committed entry is on at least one node of each majority. The
-//! voter with the lowest id begins. If it does not, the others try one after the other.
+//! be created again. So the voter first asks each node that its settings name. It only creates the cluster if no node
+//! that answers has an entry, and a majority of the voters, including itself, has answered: every committed entry is on at
+//! least one node of each majority. The voter with the lowest id begins. If it does not, the others try one after the other.
+//! A single voter is its own majority, so it goes on asking afterwards (`identity`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +18,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::dir::make_root;
 use strandline_log::fs::{Durability, FileSystem, replace_file};
@@ -119,18 +118,21 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
 impl Core {
     /// Creates a new cluster, or leaves that to another voter.
     pub(super) async fn found(self: &Arc<Self>) -> Result<(), ControllerError> {
-        if self.voters.len() == 1 {
+        if self.identity.named.is_empty() {
             return self.initialize().await;
         }
-        // The other voters may not be running yet.
+        // The other nodes may not be running yet.
         let core = self.clone();
         self.spawn(async move { core.found_with_others().await });
         Ok(())
     }
 
     async fn found_with_others(&self) {
-        if !self.is_new_to_all().await {
-            tracing::info!(node = self.node.id, "the cluster exists already");
+        if let Some(Voter { host, port, .. }) = self.find_cluster().await {
+            // Of several first voters, all but one find the cluster in this way.
+            if self.voters.len() == 1 {
+                tracing::warn!("the cluster exists at {host}:{port}: this node joins it, and creates no second one");
+            }
             return;
         }
         // A voter with a higher id waits longer, and creates the cluster if those before it do not.
@@ -154,26 +156,17 @@ impl Core {
         }
     }
 
-    /// Returns whether a majority of the voters, including this one, has no entries. Waits until enough of them have
-    /// answered.
-    async fn is_new_to_all(&self) -> bool {
-        let others = self.voters.iter().filter(|voter| voter.id != self.node.id);
-        let mut asking: FuturesUnordered<_> = others.map(|voter| self.is_new_to(voter)).collect();
-        let mut new = 1;
-        while new * 2 <= self.voters.len() {
-            match asking.next().await {
-                Some(true) => new += 1,
-                _ => return false,
-            }
-        }
-        true
-    }
-
-    async fn is_new_to(&self, voter: &Voter) -> bool {
+    /// Returns a node in the settings that has entries; `None` if none has, and a majority of the voters has answered.
+    async fn find_cluster(&self) -> Option<Voter> {
         loop {
-            match self.peers.hello(voter, false, false).await {
-                Ok(answer) => return !answer.has_entries,
-                Err(problem) => tracing::debug!(%voter, problem, "a voter of the new cluster does not answer"),
+            let answers = self.ask_all(self.identity.named.clone()).await;
+            if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.has_entries) {
+                return Some(node.clone());
+            }
+            // A bootstrap server has no id.
+            let new = 1 + answers.iter().filter(|(node, _)| node.id >= 0).count();
+            if new * 2 > self.voters.len() {
+                return None;
             }
             self.clock.sleep(REST).await;
         }

@@ -10,7 +10,7 @@
 //! After an operator removes its vote (RemoveRaftVoter), it returns as an observer. Some nodes request a vote: those
 //! with `controller.quorum.auto.join.enable`, and those in the list of first voters. For them the leader does all of
 //! this: it removes the old vote if the old log dir no longer responds, and gives the node a new vote after it has
-//! caught up.
+//! caught up. A node that was drained gets no vote in this way.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ use super::types::Voter;
 use super::{Controller, Core};
 
 /// How long to wait for a response before another node is asked.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// An observer that gets no request from its leader for this long sends hello again.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The pause before the next node is asked: the first one and the longest one.
@@ -122,7 +122,7 @@ impl Core {
         }
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
         let all = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
-        let all: Vec<Voter> = all.filter(|voter| voter.id != us).collect();
+        let all: Vec<Voter> = all.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
         let turn = self.joining.turn.fetch_add(1, Ordering::Relaxed);
         all.get(turn % all.len().max(1)).cloned()
     }
@@ -221,8 +221,12 @@ impl Controller {
             let core = &self.core;
             let way = &request.way;
             let leadership = core.leadership.borrow().clone();
-            let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader };
+            let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader.clone() };
+            let (voters, log_end_offset) = core.size();
             let mut answer = QuorumHelloResponse {
+                directory_id: core.node.directory_id,
+                voters,
+                log_end_offset,
                 term: leadership.epoch,
                 has_entries: !core.store.journal.lock().is_pristine(),
                 ..QuorumHelloResponse::default()
@@ -240,11 +244,20 @@ impl Controller {
                     Err(Refusal::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
                 }
                 _ if request.joins => {
+                    // The voters of a restored cluster have no addresses in its log yet.
+                    if core.is_voter(way.sender_id, way.sender_directory_id) {
+                        core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
+                    }
                     let (id, directory_id) = (way.sender_id, way.sender_directory_id);
                     let sender = Voter { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
                     core.take_in(sender, request.wants_vote).await
                 }
-                _ => Ok(()),
+                _ => {
+                    if leadership.is_us && !core.is_voter(way.sender_id, way.sender_directory_id) {
+                        core.identity.note_stranger(way);
+                    }
+                    Ok(())
+                }
             };
             if let Err(refusal) = done {
                 (answer.error_code, answer.error_message) = (refusal.code, Some(Str::from(refusal.message)));
@@ -268,6 +281,8 @@ impl Core {
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, sentence));
         }
+        // A drain has cordoned the node, and has taken its vote away on purpose.
+        let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
         if let Some(known) = self.voter(id) {
             let (old, new) = (known.directory_id, sender.directory_id);
             if old == new || old.is_zero() {

@@ -103,6 +103,8 @@ pub(super) struct Restored {
     pub(super) end: Offset,
     /// The first voters, if the log dir was formatted with them and has no entries yet.
     pub(super) founders: Vec<Voter>,
+    /// This node as the snapshot has it.
+    pub(super) own: Option<Voter>,
     /// What that cluster begins with besides the usual records.
     pub(super) given: Vec<MetadataRecord>,
 }
@@ -197,7 +199,11 @@ impl Journal {
     ) -> Result<Restored, ControllerError> {
         let content =
             newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
-        match content {
+        let own = content.as_ref().and_then(|(_, content)| {
+            let members = content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, it)| it));
+            members.chain(&content.founders).find(|voter| voter.id == node.id).cloned()
+        });
+        let restored = match content {
             Some((id, snapshot::Content { image, position: Some((last, membership)), .. })) => {
                 self.voters = membership.voter_ids().collect();
                 (self.first, self.purged) = (last.index + 1, Some(last));
@@ -222,7 +228,8 @@ impl Journal {
                 };
                 self.adopt(id, image, node, now)
             }
-        }
+        };
+        restored.map(|restored| Restored { own, ..restored })
     }
 
     /// Returns whether the log begins with a membership entry that Strandline wrote.

@@ -134,6 +134,7 @@ impl Core {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
         let decides = self.deciding_term().filter(|_| self.bootstrap.lock().is_none() && !self.is_left_alone());
+        let decides = decides.filter(|_| !self.identity.is_in_doubt());
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();

@@ -16,6 +16,7 @@
 //! | the leader, when it may decide, and when it resigns | `leadership` |
 //! | the voters and observers | `membership` |
 //! | how a cluster begins, and how a node joins it | `founding`, `joining` |
+//! | why a node never leads a second cluster | `identity` |
 //! | what happens when the disk accepts no writes | `revival` |
 //! | what is forbidden while the image is read | `reading` |
 //!
@@ -30,6 +31,7 @@ mod control;
 mod election;
 mod error;
 mod founding;
+mod identity;
 mod joining;
 mod journal;
 mod leadership;
@@ -66,12 +68,14 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset};
+use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::LogDir;
 use strandline_metadata::{Image, MetadataRecord, Refusal};
 use strandline_protocol::ErrorCode;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use identity::Identity;
 use joining::Joining;
 use journal::Journal;
 use network::Peers;
@@ -111,6 +115,7 @@ struct Core {
     leadership: watch::Sender<Leadership>,
     cluster_id: Option<String>,
     joining: Joining,
+    identity: Identity,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
     /// The time of the last such request.
@@ -137,8 +142,8 @@ impl Controller {
     /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
     /// records.
     ///
-    /// If this node is the only voter, it is the leader when this returns, and the image is complete. Otherwise it
-    /// continues from the last snapshot, and follows [`Controller::leader`].
+    /// If this node is the only voter and names no other node, it is the leader when this returns, and the image is
+    /// complete. Otherwise it continues from the last snapshot, and follows [`Controller::leader`].
     ///
     /// # Errors
     /// The log, a snapshot or the vote cannot be read.
@@ -157,9 +162,21 @@ impl Controller {
         bootstrap: Box<dyn FnOnce() -> Vec<MetadataRecord> + Send + 'a>,
     ) -> BoxFuture<'a, Result<Arc<Controller>, ControllerError>> {
         Box::pin(async move {
-            let ControllerOptions { node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } = options;
+            let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } =
+                options;
             let ControllerOptions { network, clock, durable, limits, timing, .. } = options;
+            let listens_everywhere = node.host.is_empty() && node.port != 0;
+            if listens_everywhere {
+                node.host = host_name();
+            }
             let (journal, mut restored) = in_place(|| Journal::open(dir, &node, clock.now(), limits))?;
+            // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
+            let is_named =
+                |own: &Voter| own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port));
+            if let Some(own) = restored.own.take().filter(|own| listens_everywhere && is_named(own)) {
+                node.host = own.host;
+            }
+            let servers: Vec<Voter> = bootstrap_servers.into_iter().map(joining::server).collect();
             let voters = if restored.founders.is_empty() { voters } else { std::mem::take(&mut restored.founders) };
             let (is_new, is_first_voter) = (journal.is_pristine(), voters.iter().any(|voter| voter.id == node.id));
             let given = std::mem::take(&mut restored.given);
@@ -189,11 +206,8 @@ impl Controller {
             let core = Arc::new(Core {
                 leadership: watch::Sender::new(Leadership::default()),
                 cluster_id,
-                joining: Joining::new(
-                    bootstrap_servers.into_iter().map(joining::server).collect(),
-                    wants_vote,
-                    is_new && is_first_voter,
-                ),
+                identity: Identity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
+                joining: Joining::new(servers, wants_vote, is_new && is_first_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
@@ -223,6 +237,7 @@ impl Controller {
             core.lead_alone().await?;
             core.bootstrap().await.map_err(|refusal| ended(&core.store, &refusal))?;
             core.publish_leadership();
+            core.spawn(identity::watch(core.clone()));
             Ok(Arc::new(Controller { core }))
         })
     }
@@ -433,11 +448,9 @@ impl Core {
     fn not_controller(&self) -> Refusal {
         let leadership = self.leadership.borrow();
         let sentence = match &leadership.leader {
-            Some(leader) if leader.id != self.node.id => format!(
-                "{leader} is the active controller, not controller \
-                                                                  {}",
-                self.node.id
-            ),
+            Some(leader) if leader.id != self.node.id => {
+                format!("{leader} is the active controller, not controller {}", self.node.id)
+            }
             _ => format!("controller {} is not the active one", self.node.id),
         };
         Refusal::new(ErrorCode::NOT_CONTROLLER, sentence)

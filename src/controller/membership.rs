@@ -57,6 +57,13 @@ impl Core {
         self.raft().server_metrics().borrow().membership_config.voter_ids().eq([self.node.id])
     }
 
+    /// As [`Core::votes_alone`], also before openraft has published its first state.
+    pub(super) async fn is_only_voter(&self) -> bool {
+        let us = self.node.id;
+        let raft = self.raft();
+        raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([us])).await == Ok(true)
+    }
+
     fn refused(&self, error: &Changed) -> Refusal {
         match error {
             RaftError::Fatal(error) => self.stopped(error),

@@ -29,7 +29,7 @@ use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, Quor
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::election::Candidacy;
+use super::election::{self, Candidacy};
 use super::types::{Types, Vote, Voter};
 use super::wire;
 
@@ -124,7 +124,8 @@ impl Peers {
 
     /// Returns the vote that a voter has granted to this request already.
     pub(super) fn granted(&self, voter: NodeId, request: &VoteRequest<NodeId>) -> Option<VoteResponse<NodeId>> {
-        self.candidacy.lock().as_ref()?.granted(voter, request)
+        let has_granted = self.candidacy.lock().as_ref()?.has_granted(voter, election::ballot(request)?);
+        has_granted.then_some(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id })
     }
 
     /// Requests a vote or a pre-vote, once. Returns the response, and whether the voter has a leader.

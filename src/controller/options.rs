@@ -105,7 +105,8 @@ impl Default for QuorumTiming {
 /// The options of a controller.
 #[derive(Debug, Clone)]
 pub struct ControllerOptions {
-    /// This node, with the host and port of its controller listener. A quorum of one node uses neither.
+    /// This node, with the host and port of its controller listener. A quorum of one node uses neither. The host is empty
+    /// for a listener on all addresses.
     pub node: Voter,
     /// The id of its cluster; `None`: that of the cluster that it finds.
     pub cluster_id: Option<String>,

@@ -6,6 +6,7 @@
 mod alone;
 mod elections;
 mod joining;
+mod mistakes;
 mod quorum;
 mod several;
 mod storms;
@@ -65,11 +66,13 @@ impl Net {
     async fn carry<R: Request, F: Future<Output = R::Response>>(
         &self,
         from: NodeId,
-        to: NodeId,
+        to: &Voter,
         request: R,
         ask: impl FnOnce(Arc<Controller>, R) -> F,
     ) -> Result<R::Response, String> {
         tokio::task::yield_now().await;
+        // A node is reached only by its name.
+        let to: NodeId = to.host.trim_start_matches("host-").parse().map_err(|_| format!("{to} has no known host"))?;
         let way = *self.way.lock();
         let travel = async || {
             if !way.is_zero() {
@@ -93,24 +96,22 @@ impl Net {
 impl QuorumNetwork for Net {
     fn vote<'a>(&'a self, to: &'a Voter, request: QuorumVoteRequest) -> Asking<'a, QuorumVoteResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to.id, request, async |node, request| node.handle_vote(request).await))
+        Box::pin(self.carry(from, to, request, async |node, request| node.handle_vote(request).await))
     }
 
     fn append<'a>(&'a self, to: &'a Voter, request: QuorumAppendRequest) -> Asking<'a, QuorumAppendResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to.id, request, async |node, request| node.handle_append(request).await))
+        Box::pin(self.carry(from, to, request, async |node, request| node.handle_append(request).await))
     }
 
     fn snapshot<'a>(&'a self, to: &'a Voter, request: QuorumSnapshotRequest) -> Asking<'a, QuorumSnapshotResponse> {
         let from = request.way.sender_id;
-        Box::pin(self.carry(from, to.id, request, async |node, request| node.handle_snapshot(request).await))
+        Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
     fn hello<'a>(&'a self, to: &'a Voter, request: QuorumHelloRequest) -> Asking<'a, QuorumHelloResponse> {
         let from = request.way.sender_id;
-        // A bootstrap server is identified by its host only.
-        let id = if to.id < 0 { to.host.trim_start_matches("host-").parse().unwrap() } else { to.id };
-        Box::pin(self.carry(from, id, request, async |node, request| node.handle_hello(request).await))
+        Box::pin(self.carry(from, to, request, async |node, request| node.handle_hello(request).await))
     }
 }
 

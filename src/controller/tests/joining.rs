@@ -6,22 +6,22 @@ use super::*;
 
 /// Controllers that only know each other through bootstrap servers. Each has its own disk.
 #[derive(Default)]
-struct Coast {
-    net: Arc<Net>,
-    disks: HashMap<NodeId, MemoryFs>,
-    nodes: HashMap<NodeId, Arc<Controller>>,
+pub(super) struct Coast {
+    pub(super) net: Arc<Net>,
+    pub(super) disks: HashMap<NodeId, MemoryFs>,
+    pub(super) nodes: HashMap<NodeId, Arc<Controller>>,
     /// How often a node's log dir id has changed; 0 if missing.
     dirs: HashMap<NodeId, u8>,
 }
 
 impl Coast {
-    fn node(&self, id: NodeId) -> Voter {
+    pub(super) fn node(&self, id: NodeId) -> Voter {
         let nth = self.dirs.get(&id).copied().unwrap_or(0);
-        Voter { directory_id: Uuid([id as u8 + nth; 16]), ..voter(id) }
+        Voter { directory_id: Uuid([id as u8 + 4 * nth; 16]), ..voter(id) }
     }
 
     /// Formats the disks of these nodes, with them as the first voters.
-    fn format(&mut self, ids: &[NodeId]) {
+    pub(super) fn format(&mut self, ids: &[NodeId]) {
         let voters: Vec<Voter> = ids.iter().map(|id| self.node(*id)).collect();
         let user =
             UserScramCredentialRecord { name: "alice".into(), mechanism: 1, iterations: 4096, ..Default::default() };
@@ -34,16 +34,16 @@ impl Coast {
     }
 
     /// Replaces a node's disk with an empty one.
-    fn lose_disk(&mut self, id: NodeId) {
+    pub(super) fn lose_disk(&mut self, id: NodeId) {
         self.disks.insert(id, MemoryFs::new());
-        *self.dirs.entry(id).or_default() += 100;
+        *self.dirs.entry(id).or_default() += 1;
     }
 
-    async fn run(&mut self, id: NodeId, servers: &[&str]) {
+    pub(super) async fn run(&mut self, id: NodeId, servers: &[&str]) {
         self.run_with(id, servers, |_| ()).await;
     }
 
-    async fn run_with(&mut self, id: NodeId, servers: &[&str], change: impl FnOnce(&mut ControllerOptions)) {
+    pub(super) async fn run_with(&mut self, id: NodeId, servers: &[&str], change: impl FnOnce(&mut ControllerOptions)) {
         let disk = self.disks.entry(id).or_default().clone();
         let bootstrap_servers = servers.iter().map(|text| place(text).unwrap()).collect();
         let mut options = ControllerOptions { bootstrap_servers, ..options(&self.net, self.node(id)) };
@@ -52,12 +52,12 @@ impl Coast {
         self.nodes.insert(id, node);
     }
 
-    async fn kill(&mut self, id: NodeId) {
+    pub(super) async fn kill(&mut self, id: NodeId) {
         self.nodes.remove(&id).unwrap().kill().await;
         self.net.nodes.lock().remove(&id);
     }
 
-    async fn leader(&self, among: &[NodeId]) -> &Arc<Controller> {
+    pub(super) async fn leader(&self, among: &[NodeId]) -> &Arc<Controller> {
         let nodes: Vec<_> = among.iter().map(|id| &self.nodes[id]).collect();
         soon(leader(&nodes)).await
     }
@@ -86,7 +86,7 @@ impl Coast {
         soon(so).await;
     }
 
-    async fn stop(self) {
+    pub(super) async fn stop(self) {
         for node in self.nodes.values() {
             node.close().await.unwrap();
         }

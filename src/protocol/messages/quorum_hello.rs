@@ -4,6 +4,8 @@
 //! Version 0. This API is not Kafka's. Only this implementation's controllers use it, and it is not advertised to
 //! clients.
 
+use strandline_common::ids::Uuid;
+
 use super::quorum_vote::QuorumWay;
 use crate::{ErrorCode, Str, message};
 
@@ -29,5 +31,9 @@ message! {
         leader_port: u16,
         /// Whether it has entries of a cluster, or an empty log.
         has_entries: bool,
+        /// Its log dir, the number of its quorum's voters, and the end of its log. Earlier releases send none of these.
+        directory_id: Uuid  [0+] tag 0,
+        voters: i32         [0+] tag 1,
+        log_end_offset: i64 [0+] tag 2,
     }
 }

@@ -1,0 +1,225 @@
+//! One attempt of a voter to become the leader: a state machine without I/O.
+//!
+//! ```text
+//! pre-votes ──▶ own term raised ──▶ votes ──▶ own state unchanged ──▶ openraft's election ──▶ its result
+//!     │         (if it is behind)     │                │                       │                  │
+//!     ▼ Refused                       ▼ Lost           ▼ Lost                  ▼ Lost             ▼ Won or Lost
+//! ```
+//! openraft gets a collected vote only for exactly the request that the voter has granted: the same term, candidate and last
+//! entry ([`Candidacy::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
+//! `orders` checks this for all orders of the messages between three voters.
+
+use std::collections::BTreeSet;
+
+use strandline_common::ids::NodeId;
+
+/// The term and the index of a log's last entry; `None` for an empty log. The greater one is the more complete log.
+pub(crate) type LastEntry = Option<(u64, u64)>;
+
+/// A voter's vote and log, as its disk has them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct VoterState {
+    pub(crate) term: u64,
+    /// The candidate or leader that it supports in this term.
+    pub(crate) voted_for: Option<NodeId>,
+    /// Whether that node has won the election.
+    pub(crate) has_leader: bool,
+    pub(crate) last: LastEntry,
+}
+
+/// A request for a vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Ballot {
+    pub(crate) term: u64,
+    pub(crate) candidate: NodeId,
+    pub(crate) last: LastEntry,
+}
+
+/// How an attempt ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Attempt {
+    Won,
+    /// No majority granted the pre-vote, so nothing has changed.
+    Refused,
+    /// The pre-vote timed out, or a vote was refused.
+    Lost,
+}
+
+/// What the candidate must do. Each effect but the last is answered by one [`Event`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Effect {
+    /// Asks a voter for its state.
+    RequestPreVote(NodeId),
+    /// Raises this node's term without a vote, because openraft's election is for the term after its own.
+    RaiseTerm(u64, LastEntry),
+    RequestVote(NodeId, Ballot),
+    /// Reads this node's state.
+    ReadState,
+    /// Starts openraft's election.
+    Elect,
+    /// Waits until openraft's election for this ballot is over.
+    AwaitResult(Ballot),
+    End(Attempt),
+}
+
+/// The answer to an [`Effect`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Event {
+    /// A voter's state; `None` if it has a leader or did not respond.
+    PreVote(NodeId, Option<VoterState>),
+    /// Whether a voter has granted its vote.
+    Vote(NodeId, bool),
+    /// This node's state after an effect on openraft; `None` if openraft has stopped.
+    State(Option<VoterState>),
+    /// Whether this node leads.
+    Result(bool),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Phase {
+    PreVotes,
+    RaisingTerm,
+    Votes,
+    CheckingState,
+    Electing,
+    AwaitingResult,
+}
+
+/// An attempt to become the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Candidacy {
+    /// The voters. During a change there are two sets of them, and each needs a majority.
+    sets: Vec<BTreeSet<NodeId>>,
+    /// This node's state that the ballot is based on.
+    own: VoterState,
+    /// Until the pre-votes are over, its term is one above the highest that is known so far.
+    ballot: Ballot,
+    phase: Phase,
+    /// This node and the voters that have not refused the pre-vote.
+    possible: BTreeSet<NodeId>,
+    /// This node and the voters that have granted the pre-vote.
+    willing: BTreeSet<NodeId>,
+    /// This node and the voters that have granted the ballot.
+    granted: BTreeSet<NodeId>,
+}
+
+impl Candidacy {
+    /// Begins an attempt of the voter `id`, whose state is `own`.
+    pub(crate) fn begin(id: NodeId, sets: Vec<BTreeSet<NodeId>>, own: VoterState) -> (Candidacy, Vec<Effect>) {
+        let mut candidacy = Candidacy {
+            possible: sets.iter().flatten().copied().chain([id]).collect(),
+            sets,
+            own,
+            ballot: Ballot { term: own.term + 1, candidate: id, last: own.last },
+            phase: Phase::PreVotes,
+            willing: BTreeSet::from([id]),
+            granted: BTreeSet::from([id]),
+        };
+        let effects = match candidacy.is_majority(&candidacy.willing) {
+            true => candidacy.request_votes(),
+            false => candidacy.others(&candidacy.possible).map(Effect::RequestPreVote).collect(),
+        };
+        (candidacy, effects)
+    }
+
+    /// Handles the answer to an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
+    pub(crate) fn handle(&mut self, event: Event, has_contact: bool) -> Vec<Effect> {
+        let Ballot { term, candidate, last } = self.ballot;
+        let vote = |state: &VoterState| (state.term, state.voted_for);
+        match (self.phase, event) {
+            (Phase::PreVotes, Event::PreVote(voter, state)) => self.count_pre_vote(voter, state, has_contact),
+            // The majority was complete without this voter.
+            (_, Event::PreVote(..)) => Vec::new(),
+            (Phase::RaisingTerm, Event::State(Some(state))) if vote(&state) == (term - 1, None) => {
+                self.own = state;
+                self.request_votes()
+            }
+            (Phase::Votes, Event::Vote(voter, true)) => {
+                self.granted.insert(voter);
+                self.check_state()
+            }
+            (Phase::CheckingState, Event::State(Some(state)))
+                if vote(&state) == vote(&self.own) && state.last == last =>
+            {
+                self.enter(Phase::Electing, Effect::Elect)
+            }
+            // A leader has appended its first entry already.
+            (Phase::Electing, Event::State(Some(state)))
+                if vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
+            {
+                self.enter(Phase::AwaitingResult, Effect::AwaitResult(self.ballot))
+            }
+            (Phase::AwaitingResult, Event::Result(true)) => vec![Effect::End(Attempt::Won)],
+            _ => vec![Effect::End(Attempt::Lost)],
+        }
+    }
+
+    fn count_pre_vote(&mut self, voter: NodeId, state: Option<VoterState>, has_contact: bool) -> Vec<Effect> {
+        match state.filter(|state| state.last <= self.own.last) {
+            Some(state) => {
+                self.ballot.term = self.ballot.term.max(state.term + 1);
+                self.willing.insert(voter);
+            }
+            None => _ = self.possible.remove(&voter),
+        }
+        let has_majority = self.is_majority(&self.willing);
+        if has_majority && has_contact || !self.is_majority(&self.possible) {
+            vec![Effect::End(Attempt::Refused)]
+        } else if !has_majority {
+            Vec::new()
+        } else if self.ballot.term > self.own.term + 1 {
+            self.enter(Phase::RaisingTerm, Effect::RaiseTerm(self.ballot.term - 1, self.ballot.last))
+        } else {
+            self.request_votes()
+        }
+    }
+
+    fn request_votes(&mut self) -> Vec<Effect> {
+        self.phase = Phase::Votes;
+        let mut effects = self.check_state();
+        effects.extend(self.others(&self.willing).map(|voter| Effect::RequestVote(voter, self.ballot)));
+        effects
+    }
+
+    /// Continues if all votes are granted.
+    fn check_state(&mut self) -> Vec<Effect> {
+        if self.granted == self.willing { self.enter(Phase::CheckingState, Effect::ReadState) } else { Vec::new() }
+    }
+
+    fn enter(&mut self, phase: Phase, effect: Effect) -> Vec<Effect> {
+        self.phase = phase;
+        vec![effect]
+    }
+
+    fn is_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
+        self.sets.iter().all(|set| set.intersection(voters).count() * 2 > set.len())
+    }
+
+    fn others<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> + 'a {
+        voters.iter().copied().filter(|voter| *voter != self.ballot.candidate)
+    }
+
+    /// Returns whether the pre-votes are over, so that this node asks for votes.
+    pub(crate) fn is_campaigning(&self) -> bool {
+        self.phase != Phase::PreVotes
+    }
+
+    /// Returns the requests to repeat like a heartbeat, so that the voters that have granted them start no election.
+    pub(crate) fn repeated(&self) -> Vec<(NodeId, Ballot)> {
+        self.others(&self.granted).map(|voter| (voter, self.ballot)).collect()
+    }
+
+    /// Returns whether a voter has granted exactly this ballot.
+    pub(crate) fn has_granted(&self, voter: NodeId, ballot: Ballot) -> bool {
+        self.ballot == ballot && self.granted.contains(&voter)
+    }
+
+    /// Returns whether this candidate refuses its vote to another one. Of two for one term, the one with the lower id votes
+    /// for the other, unless it has its majority already.
+    pub(crate) fn refuses(&self, other: Ballot) -> bool {
+        let has_majority = self.phase > Phase::Votes;
+        self.is_campaigning()
+            && self.ballot.term == other.term
+            && (has_majority || self.ballot.candidate > other.candidate)
+    }
+}

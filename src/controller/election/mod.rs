@@ -1,0 +1,208 @@
+//! Elections: when a voter becomes a candidate, and how it wins on slow disks and slow links.
+//!
+//! ```text
+//! no request of a leader   for the election timeout and a random time
+//! pre-vote                 the voter asks the others for their state. It continues if a majority has no leader and no
+//!                          longer log. So a voter that is cut off or behind never raises the term
+//! votes                    it requests the votes of that majority for the next term, and waits for their disks
+//! openraft's election      it enters that term. openraft gets the votes that were granted already
+//! ```
+//! openraft waits for a vote only as long as a leader's lease lasts, which is short for a fast failover. A voter needs
+//! two syncs to grant one. That is why the votes are collected first. `candidacy` decides each step of an attempt, and this
+//! file carries the steps out.
+//!
+//! From the first vote until it leads, the candidate repeats its request like a heartbeat, so that no other voter
+//! starts an election while it waits for its own disk. After each lost election the random time doubles.
+//!
+//! A voter whose log has lost committed entries is no candidate, and votes as if it still had them.
+
+mod candidacy;
+#[cfg(test)]
+mod orders;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{CommittedLeaderId, ServerState};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use strandline_common::ids::NodeId;
+
+pub(super) use self::candidacy::Candidacy;
+use self::candidacy::{Attempt, Ballot, Effect, Event, LastEntry, VoterState};
+use super::leadership::SLOWEST_DISK;
+use super::types::{LogId, Vote, Voter};
+use super::{Core, vote};
+
+/// How often the random time and the timeout of a pre-vote may double.
+const MAX_DOUBLINGS: u32 = 3;
+
+fn last_entry(last: Option<LogId>) -> LastEntry {
+    last.map(|last| (last.leader_id.term, last.index))
+}
+
+fn last_log_id(last: LastEntry) -> Option<LogId> {
+    last.map(|(term, index)| LogId::new(CommittedLeaderId::new(term, 0), index))
+}
+
+fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> VoterState {
+    let (term, voted_for) = (vote.leader_id.term, vote.leader_id.voted_for);
+    VoterState { term, voted_for, has_leader: vote.committed, last: last_entry(last_log_id) }
+}
+
+/// Returns the ballot of a request; `None` for a pre-vote.
+pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<Ballot> {
+    let leader = &request.vote.leader_id;
+    Some(Ballot { term: leader.term, candidate: leader.voted_for?, last: last_entry(request.last_log_id) })
+}
+
+fn request(ballot: Ballot) -> VoteRequest<NodeId> {
+    VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
+}
+
+/// Returns the request of a pre-vote.
+pub(super) fn pre_vote() -> VoteRequest<NodeId> {
+    VoteRequest { vote: vote::undecided(0), last_log_id: None }
+}
+
+/// Starts an election whenever the requests of a leader end, until the controller stops.
+pub(super) async fn stand(core: Arc<Core>) {
+    let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
+    let mut random = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
+    let (spread, patience) = core.timing.election;
+    let mut raised = core.raised.subscribe();
+    let mut metrics = core.raft().server_metrics();
+    let (mut has_tried, mut lost) = (false, 0);
+    loop {
+        let (follows, had_leader) = {
+            let metrics = metrics.borrow_and_update();
+            let mut voters = metrics.membership_config.voter_ids();
+            let follows = metrics.state != ServerState::Leader && voters.any(|id| id == core.node.id);
+            (follows, metrics.vote.committed)
+        };
+        let factor = 1 << lost.min(MAX_DOUBLINGS);
+        let drawn = (spread * factor).mul_f64(random.random_range(0.0..1.0));
+        let wait = if core.has_contact() || had_leader && !has_tried { patience + drawn } else { spread / 2 + drawn };
+        tokio::select! {
+            biased;
+            () = core.contact.notified() => (has_tried, lost) = (false, 0),
+            changed = metrics.changed() => if changed.is_err() {
+                let _ = raised.changed().await;
+                metrics = core.raft().server_metrics();
+            },
+            () = async { core.clock.sleep(wait).await }, if follows => {
+                (has_tried, lost) = match core.run_for_leader(patience * factor).await {
+                    Attempt::Won => (false, 0),
+                    Attempt::Refused => (true, lost),
+                    Attempt::Lost => (true, lost + 1),
+                };
+            }
+        }
+    }
+}
+
+impl Core {
+    /// Returns whether a leader or a candidate has sent a request within the election timeout.
+    fn has_contact(&self) -> bool {
+        let last = *self.last_contact.lock();
+        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timing.election.1
+    }
+
+    /// Returns whether this node refuses a pre-vote: it leads, follows a leader, or takes part in an election.
+    pub(super) fn has_leader(&self) -> bool {
+        let leads = self.leading_term().is_some() && !self.peers.has_resigned();
+        leads || self.has_contact() || self.peers.candidacy.lock().as_ref().is_some_and(Candidacy::is_campaigning)
+    }
+
+    /// Returns this node's vote and last entry, after its disk has them; `None` if openraft has stopped.
+    pub(super) async fn own_state(&self) -> Option<VoteResponse<NodeId>> {
+        self.raft().vote(pre_vote()).await.ok()
+    }
+
+    /// Returns the last committed entry if this node's log has lost it.
+    pub(super) fn lost_entry(&self) -> Option<LogId> {
+        self.store.journal.lock().lost_entry()
+    }
+
+    /// Tries once to become the leader. `timeout` is that of the pre-vote.
+    async fn run_for_leader(self: &Arc<Self>, timeout: Duration) -> Attempt {
+        let Some(own) = self.own_state().await.filter(|_| self.lost_entry().is_none()) else { return Attempt::Refused };
+        let sets = self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
+        let (candidacy, effects) = Candidacy::begin(self.node.id, sets, voter_state(own));
+        *self.peers.candidacy.lock() = Some(candidacy);
+        let attempt = self.campaign(effects, timeout).await;
+        *self.peers.candidacy.lock() = None;
+        attempt
+    }
+
+    /// Carries out the effects of this node's candidacy, until it ends or its time is over.
+    async fn campaign(self: &Arc<Self>, mut effects: Vec<Effect>, timeout: Duration) -> Attempt {
+        let (voters, mut events) = (self.other_voters(), FuturesUnordered::new());
+        let (mut deadline, mut heartbeat) = (self.clock.sleep(timeout), self.clock.sleep(self.timing.heartbeat));
+        let mut is_campaigning = false;
+        loop {
+            for effect in effects.drain(..) {
+                if let Effect::End(attempt) = effect {
+                    return attempt;
+                }
+                if !is_campaigning && !matches!(effect, Effect::RequestPreVote(_)) {
+                    (is_campaigning, deadline) = (true, self.clock.sleep(2 * SLOWEST_DISK));
+                }
+                events.push(self.answer(effect, &voters));
+            }
+            tokio::select! {
+                biased;
+                Some(event) = events.next() => {
+                    let has_contact = self.has_contact();
+                    effects.extend(self.peers.candidacy.lock().iter_mut().flat_map(|own| own.handle(event, has_contact)));
+                }
+                () = &mut heartbeat => {
+                    self.repeat_requests(&voters);
+                    heartbeat = self.clock.sleep(self.timing.heartbeat);
+                }
+                () = &mut deadline => return Attempt::Lost,
+            }
+        }
+    }
+
+    /// Carries out one effect, and returns its answer.
+    async fn answer(&self, effect: Effect, voters: &[Voter]) -> Event {
+        let ask = async |id: NodeId, request: VoteRequest<NodeId>| {
+            self.peers.request_vote(voters.iter().find(|voter| voter.id == id)?, &request).await
+        };
+        let own = match effect {
+            Effect::RequestPreVote(id) => {
+                let state = ask(id, pre_vote()).await.filter(|(_, has_leader)| !has_leader);
+                return Event::PreVote(id, state.map(|(state, _)| voter_state(state)));
+            }
+            Effect::RequestVote(id, ballot) => {
+                let (vote, response) = (request(ballot).vote, ask(id, request(ballot)).await);
+                return Event::Vote(id, response.is_some_and(|(it, _)| it.vote_granted && it.vote == vote));
+            }
+            Effect::AwaitResult(ballot) => {
+                let (vote, mut metrics) = (request(ballot).vote, self.raft().server_metrics());
+                let ended = metrics.wait_for(|metrics| metrics.vote > vote).await;
+                return Event::Result(ended.is_ok_and(|ended| ended.state == ServerState::Leader));
+            }
+            Effect::RaiseTerm(term, last) => {
+                self.raft().vote(VoteRequest { vote: vote::undecided(term), last_log_id: last_log_id(last) }).await.ok()
+            }
+            Effect::Elect if self.raft().trigger().elect().await.is_err() => None,
+            Effect::Elect | Effect::ReadState | Effect::End(_) => self.own_state().await,
+        };
+        Event::State(own.map(voter_state))
+    }
+
+    /// Sends the request again to the voters that have granted it.
+    fn repeat_requests(self: &Arc<Self>, voters: &[Voter]) {
+        let repeated = self.peers.candidacy.lock().as_ref().map(Candidacy::repeated).unwrap_or_default();
+        for (id, ballot) in repeated {
+            let Some(voter) = voters.iter().find(|voter| voter.id == id).cloned() else { continue };
+            let core = self.clone();
+            self.spawn_request(async move { _ = core.peers.request_vote(&voter, &request(ballot)).await });
+        }
+    }
+}

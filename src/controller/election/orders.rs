@@ -1,0 +1,258 @@
+//! Tries all orders of an election's messages between three voters.
+//!
+//! The candidacies are the real ones, and openraft is a model of Raft's rules. At the start, node 2 leads term 1, and has
+//! sent an entry that has not arrived yet. Any message may be delivered next, or never, and a candidate may give up at any
+//! moment. No voter refuses a pre-vote because it has a leader, since each timeout may be over.
+//!
+//! In each state, a term has at most one leader, and a new leader has every entry that is committed in an earlier term.
+
+use std::collections::{BTreeSet, HashSet};
+use std::hash::{BuildHasher, RandomState};
+
+use strandline_common::ids::NodeId;
+
+use super::candidacy::{Attempt, Ballot, Candidacy, Effect, Event, VoterState};
+
+const VOTERS: [NodeId; 3] = [0, 1, 2];
+
+/// The term of each entry, followed by zeros.
+type Log = [u8; 6];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Message {
+    /// What a candidate has to do.
+    Effect(NodeId, Effect),
+    /// An answer on its way to a candidate.
+    Event(NodeId, Event),
+    /// A leader's whole log on its way to a follower.
+    Append { to: NodeId, leader: NodeId, term: u64, log: Log },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Node {
+    term: u64,
+    voted_for: Option<NodeId>,
+    has_leader: bool,
+    log: Log,
+    /// Whether it has yet to begin its attempt.
+    may_begin: bool,
+    candidacy: Option<Candidacy>,
+}
+
+fn length(log: &Log) -> usize {
+    log.iter().take_while(|term| **term > 0).count()
+}
+
+impl Node {
+    fn state(&self) -> VoterState {
+        let index = length(&self.log) - 1;
+        let last = Some((u64::from(self.log[index]), index as u64));
+        VoterState { term: self.term, voted_for: self.voted_for, has_leader: self.has_leader, last }
+    }
+
+    /// Raft's rule for a vote. Without a candidate, it only raises the term.
+    fn vote(&mut self, term: u64, candidate: Option<NodeId>, last: Option<(u64, u64)>) -> bool {
+        let is_free = !self.has_leader && (self.voted_for.is_none() || self.voted_for == candidate);
+        let grants = last >= self.state().last && (term > self.term || term == self.term && is_free);
+        if grants {
+            (self.term, self.voted_for, self.has_leader) = (term, candidate, false);
+        }
+        grants
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct World {
+    nodes: [Node; 3],
+    /// In their sorted order, so that equal worlds have equal lists.
+    messages: Vec<Message>,
+    /// The terms that have a leader, with its log.
+    elected: Vec<(u64, Log)>,
+    /// The terms in which a follower has accepted its leader's log, which is committed then.
+    committed: Vec<(u64, Log)>,
+    /// A rule that is broken on purpose: openraft gets the collected votes for any request.
+    reuses_votes: bool,
+}
+
+impl World {
+    fn new(candidates: &[NodeId], reuses_votes: bool) -> World {
+        let (short, log) = ([1, 0, 0, 0, 0, 0], [1, 1, 0, 0, 0, 0]);
+        let node = |id| Node {
+            term: 1,
+            voted_for: Some(2),
+            has_leader: true,
+            log: if id == 2 { log } else { short },
+            may_begin: candidates.contains(&id),
+            candidacy: None,
+        };
+        let messages = [0, 1].map(|to| Message::Append { to, leader: 2, term: 1, log }).to_vec();
+        World { nodes: VOTERS.map(node), messages, elected: vec![(1, log)], committed: Vec::new(), reuses_votes }
+    }
+
+    fn node(&mut self, id: NodeId) -> &mut Node {
+        &mut self.nodes[usize::try_from(id).unwrap()]
+    }
+
+    /// Returns the worlds after each step that is possible.
+    fn successors(&self) -> Vec<World> {
+        let after = |step: &dyn Fn(&mut World)| {
+            let mut next = self.clone();
+            step(&mut next);
+            next.messages.sort_unstable();
+            next
+        };
+        let deliver = |index| {
+            after(&|world| {
+                let message = world.messages.remove(index);
+                world.deliver(message);
+            })
+        };
+        let mut successors: Vec<World> = (0..self.messages.len()).map(deliver).collect();
+        for (id, node) in VOTERS.into_iter().zip(&self.nodes) {
+            successors.extend(node.may_begin.then(|| after(&|world| world.begin(id))));
+            successors.extend(node.candidacy.is_some().then(|| after(&|world| world.end(id))));
+        }
+        successors
+    }
+
+    fn begin(&mut self, id: NodeId) {
+        let (candidacy, effects) = Candidacy::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
+        (self.node(id).may_begin, self.node(id).candidacy) = (false, Some(candidacy));
+        self.messages.extend(effects.into_iter().map(|effect| Message::Effect(id, effect)));
+    }
+
+    /// Ends an attempt. Only its requests that change a state may still arrive.
+    fn end(&mut self, id: NodeId) {
+        self.node(id).candidacy = None;
+        self.messages.retain(|message| match message {
+            Message::Effect(_, Effect::RequestVote(..) | Effect::RaiseTerm(..) | Effect::Elect) => true,
+            Message::Effect(of, _) | Message::Event(of, _) => *of != id,
+            Message::Append { .. } => true,
+        });
+    }
+
+    fn deliver(&mut self, message: Message) {
+        match message {
+            Message::Effect(id, effect) => self.carry_out(id, effect),
+            Message::Event(id, event) => self.handle(id, event),
+            Message::Append { to, leader, term, log } if term >= self.node(to).term => {
+                let node = self.node(to);
+                (node.term, node.voted_for, node.has_leader, node.log) = (term, Some(leader), true, log);
+                if let Err(at) = self.committed.binary_search(&(term, log)) {
+                    self.committed.insert(at, (term, log));
+                }
+            }
+            Message::Append { .. } => {}
+        }
+    }
+
+    fn handle(&mut self, id: NodeId, event: Event) {
+        let Some(candidacy) = &mut self.node(id).candidacy else { return };
+        let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
+        // A pre-vote changes no state, and its answer is ignored from here on.
+        self.messages.retain(|message| match message {
+            Message::Effect(of, Effect::RequestPreVote(_)) | Message::Event(of, Event::PreVote(..)) => {
+                *of != id || !is_campaigning
+            }
+            _ => true,
+        });
+        for effect in effects {
+            match effect {
+                Effect::End(attempt) => {
+                    assert!(attempt != Attempt::Won || self.node(id).voted_for == Some(id), "{id} wins by mistake");
+                    self.end(id);
+                }
+                effect => self.messages.push(Message::Effect(id, effect)),
+            }
+        }
+    }
+
+    fn carry_out(&mut self, id: NodeId, effect: Effect) {
+        let answer = match effect {
+            Effect::RequestPreVote(voter) => Event::PreVote(voter, Some(self.node(voter).state())),
+            Effect::RequestVote(voter, ballot) => {
+                let voter_node = self.node(voter);
+                let is_rival = voter_node.candidacy.as_ref().is_some_and(|own| own.refuses(ballot));
+                Event::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last))
+            }
+            Effect::AwaitResult(ballot) => {
+                let node = self.node(id);
+                let leads = node.has_leader && (node.term, node.voted_for) == (ballot.term, Some(id));
+                return self.handle(id, Event::Result(leads));
+            }
+            own => {
+                match own {
+                    Effect::RaiseTerm(term, last) => _ = self.node(id).vote(term, None, last),
+                    Effect::Elect => self.elect(id),
+                    _ => {}
+                }
+                let state = self.node(id).state();
+                return self.handle(id, Event::State(Some(state)));
+            }
+        };
+        if self.node(id).candidacy.is_some() {
+            self.messages.push(Message::Event(id, answer));
+        }
+    }
+
+    /// openraft's election with the collected votes. Its own requests are plain Raft, and are left out.
+    fn elect(&mut self, id: NodeId) {
+        let reuses_votes = self.reuses_votes;
+        let node = self.node(id);
+        (node.term, node.voted_for, node.has_leader) = (node.term + 1, Some(id), false);
+        let ballot = Ballot { term: node.term, candidate: id, last: node.state().last };
+        let others = VOTERS.into_iter().filter(|voter| *voter != id);
+        let has_majority = node
+            .candidacy
+            .as_ref()
+            .is_some_and(|candidacy| reuses_votes || others.clone().any(|voter| candidacy.has_granted(voter, ballot)));
+        if has_majority {
+            node.has_leader = true;
+            node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
+            let (term, log) = (node.term, node.log);
+            self.messages.extend(others.map(|to| Message::Append { to, leader: id, term, log }));
+            self.elected.push((term, log));
+            self.elected.sort_unstable();
+        }
+    }
+
+    /// Returns the rule that this world breaks.
+    fn fault(&self) -> Option<&'static str> {
+        let lacks = |(term, log): &(u64, Log)| {
+            self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
+        };
+        let has_twins = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
+        let is_lost = self.elected.iter().any(lacks);
+        has_twins.then_some("a term has two leaders").or(is_lost.then_some("a leader lacks a committed entry"))
+    }
+}
+
+/// Visits every world that follows from one. Returns the most leaders that any of them has had, or the first fault.
+fn explore(first: World) -> Result<usize, String> {
+    let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
+    let mut open = vec![first];
+    while let Some(world) = open.pop() {
+        if let Some(fault) = world.fault() {
+            return Err(format!("{fault}: {world:?}"));
+        }
+        leaders = leaders.max(world.elected.len());
+        open.extend(world.successors().into_iter().filter(|next| seen.insert(hasher.hash_one(next))));
+    }
+    println!("{} states", seen.len());
+    Ok(leaders)
+}
+
+#[test]
+fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
+    let mut groups = vec![vec![0, 1], vec![1, 2]];
+    // All three at once take minutes, so only `make soak` tries that.
+    groups.extend((strandline_common::soak::seeds("STRANDLINE_ELECTIONS", 1) > 1).then(|| VOTERS.to_vec()));
+    for candidates in groups {
+        assert_eq!(explore(World::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
+    }
+}
+
+#[test]
+fn votes_that_count_for_another_request_break_a_rule() {
+    assert!(explore(World::new(&VOTERS, true)).is_err());
+}

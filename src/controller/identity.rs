@@ -1,0 +1,198 @@
+//! A node serves only in the quorum that its settings name. It never leads a second cluster under the same id.
+//!
+//! | when | whom it asks | what follows |
+//! |---|---|---|
+//! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`founding`) |
+//! | before the only voter leads again after a start | the same | as in the next row |
+//! | each second while it leads | those of them that do not follow it, and each stranger that has contacted it | of two quorums, the smaller one stops |
+//!
+//! A rival is a node with the same cluster id that calls itself the active controller, and is no voter of this quorum. A
+//! deposed leader may do that for a moment, so it must do it twice, a second apart, while this node leads in one term. The
+//! quorum with fewer voters is the mistake, and of two equal ones that with the shorter log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
+use strandline_protocol::messages::quorum_vote::QuorumWay;
+use tokio::sync::{Notify, watch};
+
+use super::joining::{PATIENCE, server};
+use super::types::Voter;
+use super::{Controller, Core};
+
+/// The pause between two rounds of questions.
+const ROUND: Duration = Duration::from_secs(1);
+/// How many strangers are asked in one round at most.
+const MAX_STRANGERS: usize = 16;
+
+/// What this node knows about other quorums.
+#[derive(Debug, Default)]
+pub(super) struct Identity {
+    /// The other nodes that its settings name.
+    pub(super) named: Vec<Voter>,
+    /// The addresses of nodes that have contacted it since the last round, and may lead another quorum.
+    strangers: Mutex<BTreeSet<(String, u16)>>,
+    has_strangers: Notify,
+    /// Whether it must not lead yet, or not any more.
+    is_in_doubt: AtomicBool,
+    /// Why it has stopped leading for good.
+    superseded: watch::Sender<Option<String>>,
+}
+
+impl Identity {
+    /// Creates the state of `node`. A node that restarts is in doubt until it has asked the others.
+    pub(super) fn new(node: &Voter, named: impl Iterator<Item = Voter>, restarts: bool) -> Identity {
+        let is_other = |other: &Voter| other.id != node.id && (&other.host, other.port) != (&node.host, node.port);
+        let named: Vec<Voter> = named.filter(is_other).collect();
+        Identity { is_in_doubt: AtomicBool::new(restarts && !named.is_empty()), named, ..Identity::default() }
+    }
+
+    /// Returns whether this node must not announce that it leads.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Relaxed)
+    }
+
+    /// Records the sender of a request that no member of this quorum would send.
+    pub(super) fn note_stranger(&self, way: &QuorumWay) {
+        self.ask_next(way.sender_host.to_string(), way.sender_port);
+    }
+
+    fn ask_next(&self, host: String, port: u16) {
+        let mut strangers = self.strangers.lock();
+        if strangers.len() < MAX_STRANGERS && !host.is_empty() && strangers.insert((host, port)) {
+            self.has_strangers.notify_one();
+        }
+    }
+}
+
+/// The active controller of another quorum.
+#[derive(Debug)]
+struct Rival {
+    node: Voter,
+    term: i32,
+    size: Size,
+}
+
+/// The number of a quorum's voters, and the end of its log.
+type Size = (i32, Offset);
+
+impl Core {
+    /// Returns the size of this quorum.
+    pub(super) fn size(&self) -> Size {
+        let voters = self.raft().server_metrics().borrow().membership_config.voter_ids().count();
+        (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
+    }
+
+    /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
+    pub(super) async fn ask_all(&self, nodes: Vec<Voter>) -> Vec<(Voter, QuorumHelloResponse)> {
+        let ask = |node: Voter| async move {
+            let answer = tokio::select! {
+                answer = self.peers.hello(&node, false, false) => answer.ok(),
+                () = self.clock.sleep(PATIENCE) => None,
+            };
+            answer.map(|answer| (node, answer))
+        };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns whether a node of this quorum has this id and this log dir.
+    pub(super) fn is_voter(&self, id: NodeId, directory_id: Uuid) -> bool {
+        let is_same = |known: Uuid| known == directory_id || known.is_zero() || directory_id.is_zero();
+        self.voter(id).is_some_and(|voter| is_same(voter.directory_id))
+    }
+
+    /// Asks the nodes that do not follow this one for their leader, and then that leader. Returns the largest rival.
+    async fn find_rival(&self) -> Option<Rival> {
+        let followers: Vec<Voter> = self.other_voters().into_iter().filter(|voter| self.answers(voter.id)).collect();
+        let follows = |node: &Voter| {
+            let mut located = followers.iter().map(|voter| self.peers.located(voter));
+            located.any(|voter| (&voter.host, voter.port) == (&node.host, node.port))
+        };
+        let strangers = std::mem::take(&mut *self.identity.strangers.lock()).into_iter().map(server);
+        let nodes = self.identity.named.iter().cloned().chain(strangers).filter(|node| !follows(node)).collect();
+        let leader_of = |(_, answer): &(Voter, QuorumHelloResponse)| {
+            (answer.error_code.is_none() && answer.leader_id >= 0)
+                .then(|| (answer.leader_id, answer.leader_host.to_string(), answer.leader_port))
+        };
+        let leaders: BTreeSet<_> = self.ask_all(nodes).await.iter().filter_map(leader_of).collect();
+        let leaders = leaders.into_iter().map(|(id, host, port)| Voter { id, host, port, ..Voter::default() });
+        let leaders = leaders.filter(|leader| (&leader.host, leader.port) != (&self.node.host, self.node.port));
+        let rival = |(node, answer): (Voter, QuorumHelloResponse)| {
+            let is_rival = answer.error_code.is_none()
+                && answer.leader_id == node.id
+                && !self.is_voter(node.id, answer.directory_id);
+            is_rival.then_some(Rival { node, term: answer.term, size: (answer.voters, answer.log_end_offset) })
+        };
+        self.ask_all(leaders.collect()).await.into_iter().filter_map(rival).max_by_key(|rival| rival.size)
+    }
+
+    fn set_in_doubt(&self, is_in_doubt: bool) {
+        if self.identity.is_in_doubt.swap(is_in_doubt, Ordering::Relaxed) != is_in_doubt {
+            self.publish_leadership();
+        }
+    }
+
+    /// Stops leading for good, because a larger quorum has the same cluster id.
+    fn give_way(&self, Rival { node, size, .. }: &Rival) {
+        let reason = format!(
+            "this node leads a second cluster under the same id: {node} leads the real one, with {} of the nodes as \
+             voters. Records that were acknowledged here are only in this cluster's data dirs, so keep them. Format a \
+             new data dir with --no-initial-controllers, and start the node again",
+            size.0
+        );
+        self.set_in_doubt(true);
+        self.identity.superseded.send_replace(Some(reason));
+    }
+}
+
+/// Looks for another quorum of the same cluster while this node leads, until it finds a larger one.
+pub(super) async fn watch(core: Arc<Core>) {
+    if !core.is_only_voter().await {
+        core.set_in_doubt(false);
+    }
+    // The rival of the last round with its term, and this node's term then.
+    let (mut last, mut logged) = (None, None);
+    loop {
+        let term = core.leading_term().filter(|_| core.leadership.borrow().is_us || core.identity.is_in_doubt());
+        let rival = if term.is_some() { core.find_rival().await } else { None };
+        let rival = rival.filter(|_| core.leading_term() == term && !core.peers.has_resigned());
+        let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
+        match &rival {
+            Some(rival) if seen == last && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
+                return core.give_way(rival);
+            }
+            Some(rival) if seen == last && seen != logged => {
+                let second = &rival.node;
+                tracing::error!(
+                    "{second} leads a second cluster under this cluster's id: it must stop, and join this one"
+                );
+                logged.clone_from(&seen);
+            }
+            Some(rival) => core.identity.ask_next(rival.node.host.clone(), rival.node.port),
+            None => {}
+        }
+        if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.votes_alone()) {
+            core.set_in_doubt(false);
+        }
+        last = seen;
+        if core.identity.named.is_empty() {
+            core.identity.has_strangers.notified().await;
+        }
+        core.clock.sleep(ROUND).await;
+    }
+}
+
+impl Controller {
+    /// Waits until this node finds that it leads a second cluster under the id of the real one, and returns a sentence
+    /// about that. It must then stop serving. Returns `None` if the controller is dropped first.
+    pub fn superseded(&self) -> impl Future<Output = Option<String>> + Send + use<> {
+        let mut superseded = self.core.identity.superseded.subscribe();
+        async move { superseded.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) }
+    }
+}

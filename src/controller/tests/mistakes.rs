@@ -1,0 +1,206 @@
+//! Random tests of a quorum of three whose faults are an operator's mistakes.
+//!
+//! | mistake | |
+//! |---|---|
+//! | a node is formatted again | with any option, also while it reaches no other node |
+//! | the list of voters changes | in the settings of a node that has its data |
+//! | all nodes restart | in any order, with long pauses |
+//! | the cluster is restored | its voters then have no addresses in the log |
+//!
+//! After each of them the nodes reach each other again, and a node that reports a second cluster is formatted as it says.
+//! Then there is one leader, all three nodes vote and have each acknowledged change, and each stored host is a name from the
+//! settings.
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use strandline_log::fs::Durability;
+
+use super::joining::Coast;
+use super::*;
+
+const IDS: [NodeId; 3] = [1, 2, 3];
+const SERVERS: [&str; 3] = ["host-1:9093", "host-2:9093", "host-3:9093"];
+
+async fn pass(seconds: u64) {
+    SystemClock::shared().sleep(Duration::from_secs(seconds)).await;
+}
+
+struct Operator {
+    coast: Coast,
+    random: StdRng,
+    /// How often the cluster was restored, which gives it a new id.
+    restores: usize,
+    acknowledged: Vec<String>,
+    /// How often a node has found that it leads a second cluster.
+    superseded: usize,
+}
+
+impl Operator {
+    /// Starts a node with these voters in its settings.
+    async fn run(&mut self, id: NodeId, voters: &[NodeId]) {
+        let cluster_id = Some(format!("cluster {}", self.restores));
+        let voters = voters.iter().map(|id| Voter { directory_id: Uuid::ZERO, ..voter(*id) }).collect();
+        let change = |options: &mut ControllerOptions| {
+            (options.cluster_id, options.voters, options.wants_vote) = (cluster_id, voters, true);
+        };
+        self.coast.run_with(id, &SERVERS, change).await;
+    }
+
+    async fn run_all_in_any_order(&mut self) {
+        let mut ids = IDS;
+        ids.shuffle(&mut self.random);
+        for id in ids {
+            self.run(id, &[]).await;
+            pass(self.random.random_range(0..4)).await;
+        }
+    }
+
+    async fn format_again(&mut self, id: NodeId) {
+        self.coast.kill(id).await;
+        self.coast.lose_disk(id);
+        let option = self.random.random_range(0..5);
+        let founders = match option {
+            0 => vec![self.coast.node(id)],
+            1 => IDS.map(|id| self.coast.node(id)).to_vec(),
+            _ => Vec::new(),
+        };
+        if !founders.is_empty() {
+            format_dir(&self.coast.disks[&id], Path::new("/data"), &founders, &[], NOW).unwrap();
+        }
+        let is_cut_off = self.random.random_bool(0.5);
+        if is_cut_off {
+            self.coast.net.cut(id, &IDS);
+        }
+        let voters = match option {
+            2 => vec![id],
+            3 => IDS.to_vec(),
+            _ => Vec::new(),
+        };
+        self.run(id, &voters).await;
+        pass(3).await;
+        let epoch = self.coast.nodes[&id].leader().borrow().clone();
+        assert!(is_cut_off || !epoch.is_us || epoch.epoch > 1, "{id} founds a second cluster with option {option}");
+        if is_cut_off && self.random.random_bool(0.5) {
+            self.coast.kill(id).await;
+            self.coast.net.heal();
+            self.run(id, &voters).await;
+            assert!(!self.coast.nodes[&id].leader().borrow().is_us, "{id} leads before it has asked the others");
+        }
+        self.coast.net.heal();
+    }
+
+    async fn restore(&mut self) {
+        let image = image(self.coast.leader(&IDS).await);
+        self.restores += 1;
+        for id in IDS {
+            self.coast.kill(id).await;
+            self.coast.lose_disk(id);
+        }
+        let voters = IDS.map(|id| Voter { host: String::new(), port: 0, ..self.coast.node(id) });
+        for disk in self.coast.disks.values() {
+            write_metadata(disk, Path::new("/data"), &image, &voters, Durability::Synced, NOW).unwrap();
+        }
+        self.run_all_in_any_order().await;
+    }
+
+    async fn make_a_mistake(&mut self) {
+        let id = IDS[self.random.random_range(0..IDS.len())];
+        match self.random.random_range(0..6) {
+            0..3 => self.format_again(id).await,
+            3 => {
+                self.coast.kill(id).await;
+                let voters: Vec<NodeId> = IDS.into_iter().filter(|_| self.random.random_bool(0.5)).collect();
+                self.run(id, &voters).await;
+            }
+            4 => {
+                for id in IDS {
+                    self.coast.kill(id).await;
+                }
+                self.run_all_in_any_order().await;
+            }
+            _ => self.restore().await,
+        }
+    }
+
+    async fn check(&mut self) {
+        pass(6).await;
+        for id in IDS {
+            if let Some(reason) = self.coast.nodes[&id].superseded().now_or_never().flatten() {
+                assert!(reason.contains("--no-initial-controllers"), "{reason}");
+                self.superseded += 1;
+                self.coast.kill(id).await;
+                self.coast.lose_disk(id);
+                self.run(id, &[]).await;
+                pass(6).await;
+            }
+        }
+        let leaders: Vec<NodeId> = IDS.into_iter().filter(|id| self.coast.nodes[id].leader().borrow().is_us).collect();
+        assert_eq!(leaders.len(), 1, "{leaders:?} lead");
+        let leader = &self.coast.nodes[&leaders[0]];
+        self.acknowledged.push(format!("topic {}", self.acknowledged.len()));
+        soon(make(leader, self.acknowledged.last().unwrap())).await.unwrap();
+        for (node, name) in
+            self.coast.nodes.values().flat_map(|it| self.acknowledged.iter().map(move |name| (it, name)))
+        {
+            soon(arrived(node, name)).await;
+        }
+        assert_eq!(IDS.map(|id| leader.core.voter(id)), IDS.map(|id| Some(self.coast.node(id))));
+    }
+}
+
+#[test]
+fn no_mistake_leaves_two_clusters_or_loses_a_change() {
+    let mut superseded = 0;
+    for seed in 0..strandline_common::soak::seeds("STRANDLINE_MISTAKES", 8) {
+        println!("seed {seed}");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        superseded += runtime.block_on(async {
+            let (mut coast, random) = (Coast::default(), StdRng::seed_from_u64(seed));
+            coast.format(&IDS);
+            let mut operator = Operator { coast, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
+            operator.run_all_in_any_order().await;
+            for _ in 0..5 {
+                operator.check().await;
+                operator.make_a_mistake().await;
+            }
+            operator.check().await;
+            operator.coast.stop().await;
+            operator.superseded
+        });
+    }
+    assert!(superseded > 0, "no node has founded a second cluster, so the test proves little");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_cluster_that_names_no_other_node_is_found_by_the_real_one() {
+    let mut coast = Coast::default();
+    coast.format(&[1, 2]);
+    for id in [1, 2] {
+        coast.run(id, &SERVERS).await;
+    }
+    coast.leader(&[1, 2]).await;
+    coast.format(&[3]);
+    coast.run(3, &[]).await;
+    assert!(soon(coast.nodes[&3].superseded()).await.is_some_and(|reason| reason.contains("2 of the nodes")));
+    assert!(!coast.nodes[&3].leader().borrow().is_us);
+    soon(make(coast.leader(&[1, 2]).await, "tide")).await.unwrap();
+    coast.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_listens_on_all_addresses_keeps_the_name_in_its_settings() {
+    let mut coast = Coast::default();
+    coast.format(&IDS);
+    for _ in 0..2 {
+        for id in IDS {
+            coast.run_with(id, &SERVERS, |options| options.node.host.clear()).await;
+        }
+        pass(3).await;
+        let leader = coast.leader(&IDS).await;
+        assert_eq!(IDS.map(|id| leader.core.voter(id)), IDS.map(|id| Some(voter(id))));
+        for id in IDS {
+            coast.kill(id).await;
+        }
+    }
+}
