@@ -10,14 +10,65 @@
 //!
 //! Any failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
 //! returns an error ([`WatchedFs`](strandline_log::fs::watched::WatchedFs)).
+//!
+//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), and asks to
+//! be fenced while that takes too long (`lifecycle`).
 
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use strandline_log::fs::SharedFs;
+use parking_lot::Mutex;
 use strandline_log::fs::watched::WatchedFs;
+use strandline_log::fs::{OpenMode, SharedFs};
 use tokio::sync::watch;
 
 use super::Broker;
+use super::metadata::ClusterMetadata;
+
+/// The file that the probe writes. Its content means nothing.
+const PROBE: &str = ".disk-probe";
+/// The pause between two probes.
+const BETWEEN_PROBES: Duration = Duration::from_secs(5);
+
+/// Finds out whether the disk hangs, also while nothing else is written.
+#[derive(Debug, Default)]
+pub(super) struct DiskProbe {
+    /// When the write that is in progress began, on the socket clock.
+    began: Mutex<Option<Duration>>,
+}
+
+impl DiskProbe {
+    /// Returns when the write that is in progress began.
+    pub(super) fn began(&self) -> Option<Duration> {
+        *self.began.lock()
+    }
+
+    /// Probes the log dir `root` until the broker stops, whenever another broker could take over its partitions.
+    pub(super) async fn run(self: Arc<Self>, metadata: Arc<ClusterMetadata>, fs: SharedFs, root: PathBuf) {
+        let node = &metadata.node;
+        loop {
+            tokio::select! {
+                () = node.socket_clock.sleep(BETWEEN_PROBES) => {}
+                () = node.shutdown.begun() => return,
+            }
+            if metadata.read(|image| image.live_brokers().all(|broker| broker.id == node.id)) {
+                continue;
+            }
+            let (fs, path) = (fs.clone(), root.join(PROBE));
+            let write = move || -> io::Result<()> {
+                let file = fs.open(&path, OpenMode::Create)?;
+                file.write_at(0, &mut [IoSlice::new(b"\n")])?;
+                file.sync()
+            };
+            *self.began.lock() = Some(node.socket_clock.monotonic());
+            // An error is an answer too. The writes of records decide whether the disk has failed.
+            let _ = node.shutdown.blocking(write).await;
+            *self.began.lock() = None;
+        }
+    }
+}
 
 /// The description of the last write or read that failed.
 #[derive(Debug, Clone, Default)]

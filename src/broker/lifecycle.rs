@@ -32,6 +32,7 @@ use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
+use super::disk::DiskProbe;
 use super::metadata::ClusterMetadata;
 use super::node::Node;
 use super::partitions::Partitions;
@@ -48,7 +49,7 @@ const RECOVERING: Duration = Duration::from_millis(200);
 const ELECTION: Duration = Duration::from_millis(1500);
 /// How long a stopping broker waits until others lead its partitions.
 const LEAVING: Duration = Duration::from_secs(10);
-/// After this time in one write of the metadata log, the disk counts as hanging.
+/// After this time in one write of the metadata log or of the probe, the disk counts as hanging.
 const HANGING: Duration = Duration::from_secs(10);
 
 /// The registration of this start of the broker.
@@ -67,6 +68,7 @@ pub(super) struct Lifecycle {
     recovers: AtomicBool,
     /// The write that the metadata log waited for at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
+    pub(super) probe: Arc<DiskProbe>,
     /// Whether the disk hung at the last heartbeat.
     hangs: AtomicBool,
 }
@@ -129,6 +131,7 @@ impl Lifecycle {
             leaves: AtomicBool::new(false),
             recovers: AtomicBool::new(false),
             awaited_write: Mutex::default(),
+            probe: Arc::default(),
             hangs: AtomicBool::new(false),
         }
     }
@@ -279,14 +282,15 @@ impl Lifecycle {
         }
     }
 
-    /// Returns whether the metadata log has waited too long for one write. The active controller cannot fence itself then.
+    /// Returns whether one write has taken too long. The active controller cannot fence itself while its metadata log waits.
     fn disk_hangs(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
         let mut awaited = self.awaited_write.lock();
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
-        let is_late = awaited.is_some_and(|(_, since)| now.saturating_sub(since) >= HANGING);
-        let hangs = is_late && !self.metadata.is_active_controller();
+        let is_late = |since: Duration| now.saturating_sub(since) >= HANGING;
+        let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
+            || self.probe.began().is_some_and(is_late);
         if !self.hangs.swap(hangs, Ordering::Relaxed) && hangs {
             let seconds = HANGING.as_secs();
             tracing::error!("a write to the disk has not ended after {seconds} s: this broker is fenced until it does");

@@ -119,7 +119,7 @@ impl Broker {
             let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
                 options;
             let disk_failures = DiskFailures::default();
-            let file_system = disk_failures.watch(file_system);
+            let (unwatched, file_system) = (file_system.clone(), disk_failures.watch(file_system));
             let servers = listener::bootstrap_servers(&properties).map_err(OpenError::Unsupported)?;
             let cordoned = properties.get(key::CORDONED_LOG_DIRS).join(",");
             rules::check_cordoned(&cordoned, &properties).map_err(OpenError::Unsupported)?;
@@ -294,6 +294,14 @@ impl Broker {
             publisher.start();
             active_controller::start(&broker.active_controller);
             background::start(&broker.partitions);
+            if durable && !alone {
+                let root = broker.partitions.replicas.root().to_owned();
+                broker.node.shutdown.spawn(broker.lifecycle.probe.clone().run(
+                    broker.metadata.clone(),
+                    unwatched,
+                    root,
+                ));
+            }
             tiered::start(&broker.partitions);
             if let Some(tables) = &broker.tables {
                 tables.clone().start();

@@ -229,8 +229,10 @@ def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path
         switch.unlink()
 
 
-@pytest.mark.parametrize("is_active", [False, True])
-def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(tmp_path: Path, switch: Path, is_active: bool) -> None:
+@pytest.mark.parametrize(("is_active", "changes_metadata"), [(False, False), (True, True)])
+def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(
+    tmp_path: Path, switch: Path, is_active: bool, changes_metadata: bool
+) -> None:
     with processes(tmp_path / "data") as cluster:
         cluster.wait_healthy()
         victim = cluster.brokers[(active_controller(cluster) + (not is_active)) % 3]
@@ -239,7 +241,7 @@ def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(tmp_path: Path, 
         hangs = Path(f"{switch}-{victim.pid}")
         hangs.touch()
         try:
-            created = admin.create_topics([NewTopic("three", 3, 3)])
+            created = admin.create_topics([NewTopic("three", 3, 3)]) if changes_metadata else {}
             until("the others lead", lambda: victim.id not in admin.list_topics(timeout=30).brokers)
             assert any("this broker is fenced until it does" in line for line in victim.log)
         finally:
