@@ -94,6 +94,9 @@ impl Serve {
         if let Some(address) = &self.http {
             settings = settings.with_http(address);
         }
+        if self.from_env {
+            settings = settings.with_defaults_of_image();
+        }
         check_single(&settings)?;
         runtime.block_on(async {
             let mut terminate = os::terminations()?;

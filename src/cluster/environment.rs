@@ -3,16 +3,43 @@
 //! `KAFKA_NUM_PARTITIONS` is `num.partitions`: `_` is a point, `__` is `_`, and `___` is `-`. Bitnami's prefix `KAFKA_CFG_`
 //! works too. A variable that is no setting is named in the log and has no effect, because Kubernetes adds such as
 //! `KAFKA_PORT`.
+//!
+//! The image writes each variable as a line of a properties file, so a value has the escapes of that format, and may be empty.
+//! Where the image would fail, the variable does what its author meant: a value may have several lines, and an empty one is
+//! ignored if its key cannot be empty.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+
+use strandline_broker::has_started_before;
+use strandline_config::listener::{self, Role};
+use strandline_config::security::{self as key, SecurityKeys};
+use strandline_config::{Scope, Values, find, properties, rules};
+use strandline_metadata::plan::CreateTopic;
+use strandline_security::jaas;
 
 use super::providers::PROVIDERS;
 use super::settings::{BrokerSettings, SettingsError};
 
 /// The folder in which the image has key stores and their passwords.
 const SECRETS: &str = "/etc/kafka/secrets";
+/// The cluster id of the image if `CLUSTER_ID` is not set.
+const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 /// How the keys begin that are for the JVM or the image's scripts.
-const OF_JAVA: [&str; 8] = ["version", "opts", "heap.", "jvm.", "jmx.", "gc.", "log4j.", "tools."];
+const OF_JAVA: [&str; 7] = ["version", "heap.", "jvm.", "jmx.", "gc.", "log4j.", "tools."];
+/// The option of the JVM that names a JAAS file.
+const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
+/// How the keys begin that have a default, and with which no node starts if they are empty.
+const NEVER_EMPTY: [&str; 8] = [
+    "listener",
+    "log.dir",
+    "process.roles",
+    "sasl.enabled.",
+    "sasl.mechanism.",
+    "ssl.keystore.",
+    "ssl.principal.",
+    "ssl.truststore.",
+];
 
 impl BrokerSettings {
     /// Adds the settings in these variables. They replace those of a file.
@@ -20,13 +47,24 @@ impl BrokerSettings {
     /// # Errors
     /// A file with a password cannot be read.
     pub fn with_variables(mut self, variables: impl Iterator<Item = (String, String)>) -> Result<Self, SettingsError> {
-        for (name, value) in variables.filter(|(_, value)| !value.is_empty()) {
-            let Some(key) = key_of(&name) else { continue };
+        let variables: BTreeMap<String, String> = variables.collect();
+        for (name, value) in &variables {
+            let Some(key) = key_of(name).filter(|key| !value.is_empty() || may_be_empty(key)) else { continue };
+            let value = value.clone();
             let secret = Path::new(SECRETS).join(&value);
             let ssl =
                 key.rsplit_once('.').filter(|(store, _)| ["ssl.keystore", "ssl.key", "ssl.truststore"].contains(store));
             match (key.as_str(), ssl) {
                 ("cluster.id" | "kraft.cluster.id", _) => self.cluster_id = Some(value),
+                ("opts", _) => {
+                    let file = value.split_whitespace().rev().find_map(|option| option.strip_prefix(JAAS_OPTION));
+                    self.jaas_file = file.map(|file| file.trim_matches(['=', '"', '\'']).into());
+                }
+                ("create.topics", _) => {
+                    let separator = variables.get("KAFKA_CREATE_TOPICS_SEPARATOR").filter(|text| !text.is_empty());
+                    self.first_topics = value.split(separator.map_or(",", String::as_str)).filter_map(topic).collect();
+                }
+                ("create.topics.separator", _) => {}
                 (_, Some((store, "filename"))) => self.set(&format!("{store}.location"), &secret.to_string_lossy()),
                 (_, Some((store, "credentials"))) => {
                     let password =
@@ -34,7 +72,7 @@ impl BrokerSettings {
                     self.set(&format!("{store}.password"), &password);
                 }
                 _ if BrokerSettings::knows(&key) || key.starts_with("listener.name.") || key.starts_with(PROVIDERS) => {
-                    self.set(&key, &value);
+                    self.set(&key, &as_in_a_file(value));
                 }
                 _ if OF_JAVA.iter().any(|start| key.starts_with(start)) => {}
                 _ => tracing::warn!("the variable {name} has no effect, because {key} is no setting of a broker"),
@@ -47,6 +85,93 @@ impl BrokerSettings {
         }
         Ok(self)
     }
+
+    /// Adds what the image has besides its variables: the logins in its JAAS file, and a cluster id on which new nodes agree.
+    /// Call it when all other settings are known. Invalid ones are left for the start to report.
+    pub fn with_defaults_of_image(mut self) -> BrokerSettings {
+        let Ok(values) = self.values() else { return self };
+        let id = rules::node_id(&values);
+        let has_voters = listener::voters(&values).is_ok_and(|voters| voters.iter().any(|voter| voter.0 != id));
+        let has_servers = listener::bootstrap_servers(&values).is_ok_and(|servers| !servers.is_empty())
+            && listener::names_itself_alone(&values) == Ok(None);
+        // The only voter cannot know whether brokers will join it, but a controller without the role of a broker needs them.
+        let has_others = has_voters || has_servers || !listener::has_role(&values, "broker");
+        if self.cluster_id.is_none() && has_others && !has_started_before(&values, &*self.file_system) {
+            self.cluster_id = Some(DEFAULT_CLUSTER_ID.to_owned());
+        }
+        match self.jaas_file.as_deref().map(|file| self.read(file)) {
+            Some(Ok(file)) => self.add_logins(&values, &jaas::modules(&String::from_utf8_lossy(&file))),
+            Some(Err(error)) => tracing::warn!("the JAAS file in KAFKA_OPTS has no effect: {error}"),
+            None => {}
+        }
+        self
+    }
+
+    /// Gives each mechanism of each listener its module of a JAAS file, unless it has a `sasl.jaas.config` of its own.
+    fn add_logins(&mut self, values: &Values, modules: &[(String, String)]) {
+        let bound = [Role::Client, Role::Controller].map(|role| listener::bound(values, role).unwrap_or_default());
+        let bound = bound.into_iter().flatten().map(|spec| spec.endpoint.name);
+        // A broker logs in to the controllers without such a listener of its own.
+        for name in bound.chain(values.get(strandline_config::broker::CONTROLLER_LISTENER_NAMES)) {
+            if !listener::protocol_of(values, &name).is_ok_and(|protocol| protocol.has_login()) {
+                continue;
+            }
+            let own = format!("{}.KafkaServer", name.to_ascii_lowercase());
+            let section = if modules.iter().any(|(section, _)| *section == own) { &own } else { "KafkaServer" };
+            let keys = SecurityKeys::of_listener(values, &name);
+            let between_nodes = [key::SASL_MECHANISM_CONTROLLER_PROTOCOL, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL];
+            for mechanism in
+                keys.get(key::SASL_ENABLED_MECHANISMS).into_iter().chain(between_nodes.map(|it| values.get(it)))
+            {
+                let keys = keys.of_mechanism(&mechanism);
+                let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
+                if let Some((_, text)) = module.filter(|_| keys.own(key::SASL_JAAS_CONFIG).flatten().is_none()) {
+                    self.set(&keys.name_of(key::SASL_JAAS_CONFIG), text);
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether the text of a login module has the class of a mechanism.
+fn is_module_of(text: &str, mechanism: &str) -> bool {
+    let class = match mechanism.to_ascii_uppercase().as_str() {
+        "PLAIN" => ".PlainLoginModule",
+        "GSSAPI" => ".Krb5LoginModule",
+        "OAUTHBEARER" => ".OAuthBearerLoginModule",
+        _ => ".ScramLoginModule",
+    };
+    text.split_whitespace().next().is_some_and(|name| name.ends_with(class))
+}
+
+/// Returns whether an empty text is a value of a key, and not the same as no variable.
+fn may_be_empty(key: &str) -> bool {
+    let key = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map_or(key, |(_, key)| key);
+    let accepts = find(Scope::Broker, key).is_some_and(|it| it.default_text().is_some());
+    accepts && Values::broker([(key, "")]).is_ok() && !NEVER_EMPTY.iter().any(|start| key.starts_with(start))
+}
+
+/// Returns a value as a properties file gives it. On Windows, for which there is no image, a backslash is part of a path.
+fn as_in_a_file(value: String) -> String {
+    match properties::parse(&format!("key={value}")) {
+        Ok(mut pairs) if pairs.len() == 1 && !cfg!(windows) => pairs.remove(0).1,
+        _ => value,
+    }
+}
+
+/// Parses one topic of `KAFKA_CREATE_TOPICS`.
+fn topic(text: &str) -> Option<CreateTopic> {
+    let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
+    let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
+    let (partitions, factor) = (parts.next()?.map_or(Ok(-1), str::parse), parts.next()?.map_or(Ok(-1), str::parse));
+    let (Ok(partitions), Ok(replication_factor)) = (partitions, factor) else {
+        tracing::warn!(
+            "KAFKA_CREATE_TOPICS has {text}, which is not created: it must be NAME:PARTITIONS:REPLICAS[:compact]"
+        );
+        return None;
+    };
+    let configs = parts.next()?.map(|policy| ("cleanup.policy".to_owned(), policy.to_owned())).into_iter().collect();
+    Some(CreateTopic { name, partitions, replication_factor, configs, ..CreateTopic::default() })
 }
 
 fn key_of(variable: &str) -> Option<String> {
@@ -84,6 +209,24 @@ mod tests {
         let settings = read(&[("KAFKA_ADVERTISED_LISTENERS", "A://kafka:1,B://[::1]:2"), ("KAFKA_LISTENERS", "")]);
         assert_eq!(settings.get("listeners"), Some("A://0.0.0.0:1,B://0.0.0.0:2"));
         assert_eq!(read(&[]).get("advertised.listeners"), Some("PLAINTEXT://localhost:9092"));
+    }
+
+    #[test]
+    fn an_empty_value_counts_if_its_key_can_be_empty() {
+        for (name, key, counts) in [
+            ("KAFKA_SSL_ENDPOINT_IDENTIFICATION_ALGORITHM", "ssl.endpoint.identification.algorithm", true),
+            (
+                "KAFKA_LISTENER_NAME_A_SSL_ENDPOINT_IDENTIFICATION_ALGORITHM",
+                "listener.name.a.ssl.endpoint.identification.algorithm",
+                true,
+            ),
+            ("KAFKA_SUPER_USERS", "super.users", true),
+            ("KAFKA_NUM_PARTITIONS", "num.partitions", false),
+            ("KAFKA_LOG_DIRS", "log.dirs", false),
+            ("KAFKA_SSL_KEYSTORE_TYPE", "ssl.keystore.type", false),
+        ] {
+            assert_eq!(read(&[(name, "")]).get(key), counts.then_some(""), "{name}");
+        }
     }
 
     #[test]

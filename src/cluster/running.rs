@@ -269,13 +269,17 @@ impl BoundBroker {
             controllers.start(broker.clone(), settings.socket_clock.clone());
         }
         if clients.is_empty() {
-            let advertised = vec![here.unwrap_or_default()];
+            let (host, port) = here.unwrap_or_default();
+            let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
             return Ok(RunningBroker::of(broker, (address, http_address), advertised));
         }
         let endpoints = advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?;
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let joined = tokio::select! {
             joined = broker.join(endpoints) => joined.map_err(StartError::Join),
+            Some(reason) = broker.controller().superseded() => {
+                Err(StartError::Join(Refusal::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
+            }
             () = stopped => Err(StartError::Stopped),
         };
         let checked = joined.and_then(|()| {
@@ -296,18 +300,23 @@ impl BoundBroker {
         for server in clients {
             server.start(broker.clone(), settings.socket_clock.clone());
         }
+        broker.create_first_topics(settings.first_topics).await;
         Ok(RunningBroker::of(broker, (address, http_address), advertised))
     }
 }
 
-/// Ends a broker whose disk fails while other brokers can lead; returns the reason.
-fn end_with_disk(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
+/// Ends a broker whose disk fails while other brokers can lead, or that leads a second cluster. Returns the reason.
+fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
     let death = watch::Sender::new(None);
     let died = death.subscribe();
-    let (failing, failed) = (broker.disk_failed(), Arc::downgrade(broker));
+    let (failing, superseded, failed) =
+        (broker.disk_failed(), broker.controller().superseded(), Arc::downgrade(broker));
     tokio::spawn(async move {
-        let Some(failure) = failing.await else { return };
-        let reason = format!("its disk failed, and others can lead: {failure}");
+        let reason = tokio::select! {
+            failure = failing => failure.map(|failure| format!("its disk failed, and others can lead: {failure}")),
+            reason = superseded => reason,
+        };
+        let Some(reason) = reason else { return };
         tracing::error!("broker failed: {reason}");
         if let Some(broker) = failed.upgrade() {
             broker.kill().await;
@@ -354,7 +363,7 @@ impl RunningBroker {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
         let advertised = advertised.into_iter().map(joined).collect();
-        let died = end_with_disk(&broker);
+        let died = end_if_unfit(&broker);
         let running = RunningBroker { broker, address, http_address, advertised, died };
         let (node, at) = (running.broker.node(), running.bootstrap_servers());
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
@@ -454,16 +463,11 @@ impl RunningBroker {
     }
 }
 
-/// Returns the address of the controller listener for other nodes.
+/// Returns the address of the controller listener for other nodes. A name stays a name, because certificates and Kerberos
+/// principals have it, and its address may change. The host is empty for a listener on all addresses.
 fn advertised_controller(properties: &Values, server: &Server) -> Result<(String, u16), StartError> {
-    let (address, spec) = (server.address(), server.spec());
-    // The principal of a Kerberos service has its host's name.
-    let is_kerberos = spec.protocol.has_login()
-        && properties.get(strandline_config::security::SASL_MECHANISM_CONTROLLER_PROTOCOL) == "GSSAPI";
-    let host = if is_kerberos { spec.endpoint.host.clone() } else { address.ip().to_string() };
-    let (host, port) =
-        listener::advertised_controller(properties, &host, address.port()).map_err(StartError::Listeners)?;
-    Ok((if host.is_empty() { host_name() } else { host }, port))
+    listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
+        .map_err(StartError::Listeners)
 }
 
 /// Returns the addresses of all listeners for other nodes and clients: `advertised.listeners`, or the bound ones, with

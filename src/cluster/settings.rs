@@ -9,6 +9,7 @@ use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::transport::{SharedTransport, Tcp};
 use strandline_config::{ConfigError, Scope, Values, find, is_foreign, properties};
 use strandline_log::fs::{FileSystem, RealFs, read_file};
+use strandline_metadata::plan::CreateTopic;
 
 use super::properties::Properties;
 
@@ -65,6 +66,10 @@ pub struct BrokerSettings {
     pub(super) process: Option<Vec<OsString>>,
     /// The object store, if it belongs to the data dir of the cluster.
     pub(super) warehouse: Option<std::path::PathBuf>,
+    /// The JAAS file that `KAFKA_OPTS` names.
+    pub(super) jaas_file: Option<std::path::PathBuf>,
+    /// The topics that the broker creates at its start, unless they exist.
+    pub(super) first_topics: Vec<CreateTopic>,
 }
 
 impl Default for BrokerSettings {
@@ -90,6 +95,8 @@ impl BrokerSettings {
             http: None,
             process: None,
             warehouse: None,
+            jaas_file: None,
+            first_topics: Vec::new(),
         }
     }
 

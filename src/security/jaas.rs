@@ -1,4 +1,4 @@
-//! The text of `sasl.jaas.config`: one login module of Java, with its options.
+//! The text of `sasl.jaas.config`: one login module of Java, with its options. A JAAS file has sections of such texts.
 //!
 //! ```text
 //! org.apache.kafka.common.security.plain.PlainLoginModule required username="app" password="..." ;
@@ -56,6 +56,38 @@ pub fn parse(text: &str) -> Result<LoginModule, String> {
     Ok(LoginModule { class, options })
 }
 
+/// Returns the text of each login module in a JAAS file, with the name of its section.
+pub fn modules(file: &str) -> Vec<(String, String)> {
+    let (mut modules, mut section, mut text) = (Vec::new(), None, String::new());
+    let mut chars = file.chars().peekable();
+    while let Some(next) = chars.next() {
+        match next {
+            '/' if chars.next_if_eq(&'/').is_some() => while chars.next_if(|next| *next != '\n').is_some() {},
+            '/' if chars.next_if_eq(&'*').is_some() => {
+                while chars.next().is_some_and(|next| next != '*' || chars.next_if_eq(&'/').is_none()) {}
+            }
+            quote @ ('"' | '\'') => {
+                text.push(quote);
+                while let Some(next) = chars.next() {
+                    text.push(next);
+                    text.extend(chars.next_if(|_| next == '\\'));
+                    if next == quote {
+                        break;
+                    }
+                }
+            }
+            '{' => section = Some(std::mem::take(&mut text).trim().to_owned()),
+            '}' => section = None,
+            ';' => {
+                let module = format!("{};", std::mem::take(&mut text).trim());
+                modules.extend(section.clone().map(|section| (section, module)));
+            }
+            other => text.push(other),
+        }
+    }
+    modules
+}
+
 /// Splits the text at blanks, `=` and `;`, which are words of their own. A quoted text is one word.
 fn words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
@@ -98,6 +130,15 @@ mod tests {
         assert_eq!(module.class, "a.b.PlainLoginModule");
         assert_eq!(module.option("password").unwrap().reveal(), "a \"b\";=c");
         assert_eq!(module.options("user_").map(|(name, _)| name).collect::<Vec<_>>(), ["x"]);
+    }
+
+    #[test]
+    fn a_file_has_sections_of_modules_and_comments() {
+        let file =
+            "// a; b\nOne {\n A required url=\"http://x;}\\\"\"; /* c; */ B optional;\n};\nx.Two { C required; };";
+        let expected =
+            [("One", "A required url=\"http://x;}\\\"\";"), ("One", "B optional;"), ("x.Two", "C required;")];
+        assert_eq!(modules(file), expected.map(|(section, text)| (section.to_owned(), text.to_owned())));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker as key;
 use strandline_metadata::image::Configs;
@@ -17,6 +18,7 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
+use crate::Broker;
 use crate::access::client_quotas::MutationQuota;
 use crate::coordinators::topics::{InternalTopic, registered_brokers};
 use crate::metadata::{ClusterMetadata, ForClient, NotController};
@@ -117,7 +119,49 @@ impl ClusterMetadata {
     }
 }
 
+impl Broker {
+    /// Creates the topics that a broker's settings name, unless they exist. Those that need more brokers, or a controller, are
+    /// created in the background as soon as that is possible.
+    pub fn create_first_topics(&self, topics: Vec<CreateTopic>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let to_controller = self.to_controller.clone();
+            let mut waiting = to_controller.create_missing(topics).await;
+            if waiting.is_empty() {
+                return;
+            }
+            let names: Vec<&str> = waiting.iter().map(|topic| topic.name.as_str()).collect();
+            tracing::info!("topics {names:?} are created as soon as enough brokers run");
+            self.node.shutdown.spawn(async move {
+                let node = &to_controller.node;
+                while !waiting.is_empty() {
+                    tokio::select! {
+                        () = node.socket_clock.sleep(HEARING) => {}
+                        () = node.shutdown.begun() => return,
+                    }
+                    waiting = to_controller.create_missing(waiting).await;
+                }
+            });
+        })
+    }
+}
+
 impl ToController {
+    /// Creates the topics that do not exist, and returns those that cannot be created yet.
+    async fn create_missing(&self, topics: Vec<CreateTopic>) -> Vec<CreateTopic> {
+        let mut waiting = Vec::new();
+        for topic in topics {
+            let Err(refusal) = self.create_topic(topic.clone()).await else { continue };
+            match refusal.code {
+                ErrorCode::TOPIC_ALREADY_EXISTS => {}
+                ErrorCode::INVALID_REPLICATION_FACTOR | ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT => {
+                    waiting.push(topic);
+                }
+                _ => tracing::error!(topic = topic.name, %refusal, "could not create a topic"),
+            }
+        }
+        waiting
+    }
+
     /// Creates one topic.
     ///
     /// The request goes to the active controller, as a client's would. This broker may learn of the topic a moment

@@ -11,10 +11,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 import strandline as sl
 from support import ROOT
+from support.waiting import until
 
 PACKAGING = ROOT / "packaging"
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -45,7 +47,7 @@ def command() -> list[str]:
 
 
 @contextmanager
-def running(nodes: list[dict[str, Any]], folder: Path) -> Iterator[sl.Client]:
+def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator[sl.Client]:
     """Run a node for each set of variables, and connect to the first."""
     with ExitStack() as stack:
         sockets = {
@@ -69,7 +71,7 @@ def running(nodes: list[dict[str, Any]], folder: Path) -> Iterator[sl.Client]:
         for node, process in enumerate(processes, 1):
             assert process.stdout
             assert b"is ready" in process.stdout.readline(), (folder / f"log-{node}").read_text()
-        with sl.connect(f"127.0.0.1:{ports['1', '2']}") as client:
+        with sl.connect(f"127.0.0.1:{ports['1', '2']}", **login) as client:
             yield client
 
 
@@ -88,6 +90,41 @@ def test_the_compose_file_is_a_replicated_cluster(tmp_path: Path) -> None:
         with client.producer() as producer:
             producer.send("t", "a").result()
         assert client.topic("t").replication_factor == 3
+
+
+def test_nodes_agree_without_a_cluster_id_and_create_the_named_topics(tmp_path: Path) -> None:
+    services = yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values()
+    more = {"CLUSTER_ID": "", "KAFKA_CREATE_TOPICS": "orders:4:3, prices:1:1:compact,odd:x"}
+    with running([service["environment"] | more for service in services], tmp_path) as client:
+        admin = client.admin()
+        until("the topics exist", lambda: admin.list_topics() == ["orders", "prices"])
+        assert [len(one.replicas) for one in client.topic("orders").describe().partitions] == [3] * 4
+        assert admin.describe_configs(topic="prices")["cleanup.policy"].value == "compact"
+    assert "KAFKA_CREATE_TOPICS has odd:x, which is not created" in (tmp_path / "log-1").read_text()
+
+
+def test_a_jaas_file_has_the_users_of_each_listener(tmp_path: Path) -> None:
+    module = (
+        'org.apache.kafka.common.security.plain.PlainLoginModule required username="{0}" password="{0}" user_{0}="{0}";'
+    )
+    sections = {"KafkaServer": module.format("node"), "clients.KafkaServer": module.format("app")}
+    (tmp_path / "jaas").write_text("".join(f"// {name}\n{name} {{\n{text}\n}};\n" for name, text in sections.items()))
+    variables = {
+        **USUAL,
+        "KAFKA_LISTENERS": "CLIENTS://:9092,CONTROLLER://:9093,PLAINTEXT://:9094",
+        "KAFKA_ADVERTISED_LISTENERS": "CLIENTS://localhost:9092,PLAINTEXT://localhost:9094",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CLIENTS:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT,PLAINTEXT:PLAINTEXT",
+        "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN",
+        "KAFKA_SASL_MECHANISM_CONTROLLER_PROTOCOL": "PLAIN",
+        "KAFKA_OPTS": f"-Xmx1G -Djava.security.auth.login.config={tmp_path / 'jaas'}",
+    }
+    login = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN"}
+    with running([variables], tmp_path, **login, sasl_username="app", sasl_password="app") as client:
+        assert client.admin().list_topics() == []
+        with pytest.raises(sl.errors.SaslAuthenticationFailedError):
+            sl.connect(
+                client.bootstrap_servers, **login, sasl_username="node", sasl_password="node"
+            ).admin().list_topics()
 
 
 def test_values_come_from_variables_and_files(tmp_path: Path) -> None:
