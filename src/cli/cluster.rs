@@ -1,6 +1,7 @@
 //! `strandline cluster`: the brokers, the controllers and voters, the partitions with problems, and nodes that come and go.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -20,6 +21,9 @@ use super::output::{Output, counted};
 use super::table::Table;
 use super::voters::{AddVoter, RemoveVoter};
 
+/// How often `status --wait` asks the cluster.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline cluster status -b 127.0.0.1:9092")]
 pub(super) struct Cluster {
@@ -38,7 +42,11 @@ pub(super) struct Cluster {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Show the brokers, the controller, and partitions without a leader, under-replicated, at or under their min ISR
-    Status,
+    Status {
+        /// First wait until all brokers are active and all replicas are in sync
+        #[arg(long)]
+        wait: bool,
+    },
     /// Move replicas until the brokers have about the same bytes, replicas and leaders; continues after an interruption
     Balance(Balance),
     /// Cordon brokers, move all their replicas to others, and remove their votes; continues after an interruption
@@ -82,7 +90,8 @@ impl Cluster {
             }
             let mut output = Output::stdout();
             match &self.action {
-                Action::Status => Status::of(&admin).await?.write(&mut output, self.json)?,
+                Action::Status { wait: false } => Status::of(&admin).await?.write(&mut output, self.json)?,
+                Action::Status { wait: true } => Status::healthy(&admin).await?.write(&mut output, self.json)?,
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
                 Action::Uncordon { id } => {
@@ -179,6 +188,26 @@ impl Status {
         // The controller in the metadata for clients may be any broker.
         let controller = Some(quorum.leader).filter(|leader| *leader >= 0);
         Ok(Status { id: cluster.id, controller, brokers, quorum, partitions, topics })
+    }
+
+    /// Waits until all brokers are active and all replicas are in sync, and prints what it waits for when that changes.
+    async fn healthy(admin: &Admin) -> Result<Status, Failure> {
+        let mut printed = String::new();
+        loop {
+            let status = Status::of(admin).await?;
+            let fenced = status.brokers.iter().filter(|one| one.is_fenced);
+            let mut awaited: Vec<String> = fenced.map(|one| format!("broker {}", one.broker.id)).collect();
+            let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
+            awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
+            if awaited.is_empty() {
+                return Ok(status);
+            }
+            if printed != awaited.join(", ") {
+                printed = awaited.join(", ");
+                eprintln!("strandline: waiting for {printed}");
+            }
+            admin.network().connector().clock.sleep(ASK_AGAIN).await;
+        }
     }
 
     fn count(&self, is_so: impl Fn(&Partition) -> bool) -> usize {

@@ -36,9 +36,9 @@ pub(super) struct RemoveVoter {
     /// The voter's node id
     #[arg(short = 'i', long, value_name = "ID")]
     controller_id: NodeId,
-    /// The id of its metadata directory, from `cluster status`
+    /// The id of its metadata directory, from `cluster status` [default: that of the voter]
     #[arg(short = 'd', long, value_name = "ID")]
-    controller_directory_id: Uuid,
+    controller_directory_id: Option<Uuid>,
     /// Only print the plan
     #[arg(long)]
     dry_run: bool,
@@ -95,9 +95,18 @@ impl AddVoter {
 
 impl RemoveVoter {
     pub(super) async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {
-        let RemoveVoter { controller_id: id, controller_directory_id: directory, dry_run } = self;
+        let RemoveVoter { controller_id: id, controller_directory_id, dry_run } = self;
+        let directory = match controller_directory_id {
+            Some(directory) => *directory,
+            None => {
+                let voters = admin.describe_quorum().await?.voters;
+                let ids: Vec<NodeId> = voters.iter().map(|voter| voter.id).collect();
+                let voter = voters.iter().find(|voter| voter.id == *id);
+                voter.ok_or_else(|| format!("node {id} is no voter: the voters are {ids:?}"))?.directory_id
+            }
+        };
         if !dry_run {
-            admin.remove_voter(*id, *directory).await?;
+            admin.remove_voter(*id, directory).await?;
         }
         let does = if *dry_run { "DRY RUN of removing" } else { "Removed" };
         writeln!(output, "{does} KRaft controller {id} with directory id {directory}")?;

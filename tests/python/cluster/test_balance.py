@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import pytest
 import strandline as sl
 from strandline import errors
 from strandline.types import Acl, MoveProgress
+from support.soak import TIMES
 from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -129,6 +131,32 @@ def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
     assert quorum(trio) == ([0, 1], [])
     assert "BROKER_ID_NOT_REGISTERED" in run(trio, "unregister", "2", fails=1)
     assert (replicas(topic), topic.scan().count()) == ({0: 12, 1: 12}, 60)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(2 * TIMES))
+def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> None:
+    dice = random.Random(seed)
+    with sl.Cluster(brokers=6, config={"controller.quorum.auto.join.enable": True}) as cluster:
+        topic, admin = filled(cluster, partitions=6, factor=3), cluster.admin()
+        until("all nodes vote", lambda: len(quorum(cluster)[0]) == 6)
+        # Of the two nodes that leave, one is down. So is one that stays.
+        *leaving, other = dice.sample(range(6), 3)
+        for node in (leaving[1], other):
+            cluster.broker(node).stop()
+        planned = admin.drain(leaving, dry_run=True)
+        done = admin.drain(leaving)
+        assert (done.moves, done.after) == (planned.moves, planned.after)
+        assert [note for note in done.notes if "vote" in note] == planned.notes
+        assert replicas(topic) == {node: load.replicas for node, load in planned.after.items() if load.replicas}
+        first = cluster.broker(leaving[0])
+        first.stop()
+        first.start()
+        first.stop()
+        assert planned.notes[-1].endswith(f"the voters are then {quorum(cluster)[0]}")
+        admin.unregister(first.id)
+        first.start()
+        assert first.id in replicas(cluster.create_topic("new", partitions=12, replication_factor=1))
 
 
 def test_a_drain_that_cannot_work_changes_nothing(trio: sl.Cluster) -> None:

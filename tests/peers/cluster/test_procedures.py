@@ -1,0 +1,195 @@
+"""The reference deployment: each procedure of the operating pages runs from the page's own commands, under traffic.
+
+It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. Only ports and the host name
+differ from the pages. The name is one that certificates have without its address, as real host names are.
+"""
+
+import os
+import re
+import shlex
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import strandline as sl
+from support import ROOT
+from support.brokers import free_port, read_line, strandline_binary, tail
+from support.soak import IS_SOAK
+from support.waiting import until
+
+pytestmark = [pytest.mark.peer, pytest.mark.soak]
+
+HOST = "LOCALHOST"
+TOPIC = {
+    "remote.storage.enable": "true",
+    "iceberg.mode": "json",
+    "iceberg.target.lag.ms": "1000",
+    "segment.ms": "500",
+    "local.retention.ms": "1",
+    "retention.ms": "-1",
+}
+LOCAL_STARTS = "strandline topics offsets flights --time earliest-local $admin"
+STORE = """
+remote.log.storage.system.enable=true
+object.store.url={store}
+remote.log.manager.task.interval.ms=500
+log.retention.check.interval.ms=500
+offsets.topic.num.partitions=3
+"""
+
+
+def commands(heading: str) -> list[str]:
+    """Return the commands of the section of the page about operations that has this heading."""
+    [section] = [
+        text for text in re.split(r"(?m)^#+ ", (ROOT / "docs/operations.md").read_text()) if text.startswith(heading)
+    ]
+    blocks = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
+    return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))
+
+
+class Operator:
+    """Types commands, and waits for what a person at the terminals would wait for."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.variables = {**os.environ, "PATH": f"{strandline_binary().parent}:{os.environ['PATH']}"}
+        self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
+        self.nodes: list[subprocess.Popen[bytes]] = []
+        self.starting: list[subprocess.Popen[bytes]] = []
+
+    @staticmethod
+    def ports_in_a_row(count: int) -> list[int]:
+        ports = [free_port()]
+        while len(ports) < count:
+            port = free_port()
+            ports = [*ports, port] if port == ports[-1] + 1 else [port]
+        return ports
+
+    def run(self, *lines: str) -> None:
+        """Run commands in their order. A node that is started keeps running."""
+        for line in lines:
+            command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line).replace("localhost", HOST)
+            if command.startswith("strandline serve"):
+                self.serve(command)
+                continue
+            self.until_ready()
+            if variable := re.match(r"(\w+)=", command):
+                self.variables[variable[1]] = self.output(f'{command}\necho "${variable[1]}"').strip()
+            elif command.startswith("kill "):
+                pids = self.output(command.replace("kill", "echo", 1)).split()
+                self.output(command)
+                assert [node.wait(60) for node in self.nodes if str(node.pid) in pids] == [0] * len(pids)
+            else:
+                self.output(command)
+        self.until_ready()
+
+    def output(self, command: str) -> str:
+        ran = subprocess.run(
+            ["sh", "-c", command],
+            cwd=self.folder,
+            env=self.variables,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert ran.returncode == 0, f"{command}: {ran.stderr}\n{tail(self.folder / 'log')}"
+        return ran.stdout
+
+    def serve(self, command: str) -> None:
+        with (self.folder / "log").open("ab") as log:
+            arguments = shlex.split(command, comments=True)
+            node = subprocess.Popen(arguments, cwd=self.folder, env=self.variables, stdout=subprocess.PIPE, stderr=log)
+        self.nodes.append(node)
+        self.starting.append(node)
+
+    def until_ready(self) -> None:
+        while self.starting:
+            assert f"is ready at {HOST}:" in read_line(self.starting.pop(), 120).decode(), tail(self.folder / "log")
+
+    def connect(self, user: str) -> sl.Client:
+        return sl.connect(config=self.folder / "secure" / f"{user}.properties")
+
+
+@pytest.fixture
+def operator(tmp_path: Path) -> Iterator[Operator]:
+    """Start the reference deployment, in which alice may write and read the topic `flights`."""
+    operator = Operator(tmp_path)
+    (tmp_path / "log").touch()
+    (tmp_path / "store").mkdir()
+    try:
+        operator.run("strandline init secure localhost localhost localhost --port 9092 --user alice")
+        for file in tmp_path.glob("secure/node-*/server.properties"):
+            file.write_text(file.read_text() + STORE.format(store=tmp_path / "store"))
+        configs = " ".join(f"--config {key}={value}" for key, value in TOPIC.items())
+        operator.run(
+            *(f"strandline serve secure/node-{node}/server.properties" for node in (1, 2, 3)),
+            *commands("Operations"),
+            f"strandline topics create flights --partitions 4 {configs} $admin",
+            "strandline acls create --allow User:alice --operation read --operation write --topic flights $admin",
+        )
+        yield operator
+    finally:
+        for node in operator.nodes:
+            with node:
+                node.kill()
+
+
+@contextmanager
+def traffic(operator: Operator, acknowledged: list[int]) -> Iterator[None]:
+    """Send numbers as alice during a block. Each of them must be acknowledged."""
+    ending, errors = threading.Event(), list[Exception]()
+
+    def send(producer: sl.Producer) -> None:
+        try:
+            while not ending.wait(0.05):
+                numbers = range(len(acknowledged), len(acknowledged) + 4)
+                for delivery in [producer.send("flights", {"n": n}, partition=n % 4) for n in numbers]:
+                    delivery.result()
+                acknowledged.extend(numbers)
+        except sl.errors.KafkaError as error:
+            errors.append(error)
+
+    with operator.connect("alice") as alice, alice.producer() as producer:
+        thread = threading.Thread(target=send, args=(producer,))
+        thread.start()
+        try:
+            count = len(acknowledged)
+            until("records are acknowledged", lambda: errors or len(acknowledged) > count)
+            yield
+            count = len(acknowledged)
+            until("more records are acknowledged", lambda: errors or len(acknowledged) > count)
+        finally:
+            ending.set()
+            thread.join()
+    assert errors == []
+
+
+def stored(operator: Operator) -> list[int]:
+    with operator.connect("alice") as alice:
+        return sorted(row["n"] for row in alice.topic("flights").scan(value="json").to_pyarrow().to_pylist())
+
+
+def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> None:
+    acknowledged: list[int] = []
+
+    def follow(*lines: str) -> None:
+        with traffic(operator, acknowledged):
+            operator.run(*lines)
+        assert stored(operator) == acknowledged
+
+    with traffic(operator, acknowledged):
+        until("records are only in the store", lambda: " 0\n" not in operator.output(LOCAL_STARTS))
+    follow(*commands("Replace a disk"))
+    follow(*commands("Add and remove brokers"))
+    follow(*commands("Replace a certificate"))
+    new = ssl.PEM_cert_to_DER_cert((operator.folder / "certificate.pem").read_text())
+    address = (HOST, operator.ports[9094])
+    until("node 2 has it", lambda: ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(address)) == new)
+    for node in (1, 2, 3) if IS_SOAK else (2,):
+        follow(*(line.replace("node-1", f"node-{node}") for line in commands("Rolling restarts")))
