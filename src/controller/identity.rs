@@ -1,6 +1,6 @@
 //! A node serves only in the quorum that its settings name. It never leads a second cluster under the same id.
 //!
-//! | when | whom it asks | what follows |
+//! | when | the nodes that it asks | what follows |
 //! |---|---|---|
 //! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`founding`) |
 //! | before the only voter leads again after a start | the same | as in the next row |
