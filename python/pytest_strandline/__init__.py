@@ -16,8 +16,10 @@ test first uses a fixture.
 | `kafka_replay` | test | `strandline.explore.replay`: what two versions of a program write differently |
 
 Options, for `[tool.pytest.ini_options]` in pyproject.toml: `strandline_config` (a list of KEY=VALUE, the broker's
-keys), `strandline_topic_config` (the same for the topics of the fixtures) and `strandline_topic_partitions`.
+keys), `strandline_topic_config` (the same for the topics of the fixtures), `strandline_topic_partitions` and
+`strandline_fresh`.
 
+`@pytest.mark.kafka(fresh=True)` gives a test an empty cluster of its own; `strandline_fresh = true` does so for all.
 `@pytest.mark.kafka(config={...}, topic_config={...}, partitions=n)` configures another cluster, or another topic, for
 one test, a class or a module; its values are added to the options. Tests whose clusters have the same config share one.
 `tls=True` and `users={"app": "secret"}` protect it: `kafka_cluster.client_config("app")` has what a client needs.
@@ -25,8 +27,9 @@ one test, a class or a module; its values are added to the options. Tests whose 
 `seed=load_orders` names a function that fills a cluster once for the run: each test gets a copy of its own.
 With `clock="manual"` a test has its own cluster and controls its time: `kafka_cluster.clock.advance("7d")`.
 
-After each test the faults that it has left are ended, and brokers that are down are started again. If it has closed
-`kafka_cluster`, the next test gets a new one, and the fixtures that depend on it are set up again.
+After each test the faults that it has left are ended, and brokers that are down are started again. Its group
+members are removed, and its open transactions are aborted. When a test gets another `kafka_cluster` than the last one,
+also because that was closed, the fixtures that depend on it are set up again.
 
 Under pytest-xdist each worker has its own clusters, and a seed is called once for all workers. When a test fails, its
 report has a section with the last records of its topics.
@@ -36,9 +39,11 @@ from __future__ import annotations
 
 import warnings
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 import pytest
+
+from pytest_strandline import _options
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -57,11 +62,27 @@ class _Run:
         # The topics that existed before the current test.
         self.before: set[str] = set()
         self.factories: dict[str, TopicFactory] = {}
-        # The spec of the cluster that pytest keeps as `kafka_cluster`, and what makes pytest forget it.
-        self.kept: tuple[ClusterSpec, Callable[[], None]] | None = None
+        # The spec of the cluster that pytest keeps as `kafka_cluster`, and what makes pytest forget it. The spec is
+        # `None` for the cluster of a single test.
+        self.kept: tuple[ClusterSpec | None, Callable[[], None]] | None = None
+        # The fixtures of users that outlive a test, and may have clients of the cluster.
+        self.lasting: set[str] = set()
+        self.has_failed = False
+
+    def shared(self) -> Cluster | None:
+        """Return `kafka_cluster` if it is set up, and other tests will use it too."""
+        return self.clusters.running(self.kept[0]) if self.kept and self.kept[0] else None
+
+    def forget(self) -> None:
+        """End `kafka_cluster` and the fixtures that depend on it."""
+        if kept := self.kept:
+            self.kept = None
+            kept[1]()
 
 
 _RUN = pytest.StashKey[_Run]()
+_TEST = pytest.StashKey[pytest.Item]()
+_OF_CLUSTER = {"kafka_cluster", "kafka_bootstrap", "kafka_schema_registry"}
 _TOPICS = "Kafka topics of this test"
 
 
@@ -70,55 +91,48 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("strandline_config", "broker keys of kafka_cluster: a list of KEY=VALUE", type="linelist")
     parser.addini("strandline_topic_config", "topic keys of kafka_topic: a list of KEY=VALUE", type="linelist")
     parser.addini("strandline_topic_partitions", "how many partitions kafka_topic has (default: 1)", default="1")
+    parser.addini("strandline_fresh", "whether each test gets an empty cluster of its own", type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the marker."""
     config.addinivalue_line(
         "markers",
-        "kafka(config={}, topic_config={}, partitions=n, clock='system', tls=False, users={}, acls=[], seed=function): "
+        "kafka(fresh=False, config={}, topic_config={}, partitions=n, clock='system', tls=False, users={}, acls=[], "
+        "seed=function): whether the test has an empty cluster of its own, "
         "the broker and topic keys, by Kafka's names, the partitions, the clock ('system' or 'manual'), TLS, the users "
         "with their passwords, what they may do, and what fills the cluster of this test's Kafka fixtures",
     )
 
 
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Parametrize a test that needs another cluster with that cluster."""
-    if "kafka_cluster" not in metafunc.fixturenames:
-        return
-    requested = _requested(metafunc.definition)
-    if _wants_another(requested):
-        # A hidden parameter does not change the test's name; pytest supports them since 8.4.
-        name = getattr(pytest, "HIDDEN_PARAM", "kafka")
-        # Another test cannot use a cluster whose clock was moved, or the copy of a seeded one.
-        is_own = requested["clock"] == "manual" or requested["seed"] is not None
-        scope: Literal["function", "session"] = "function" if is_own else "session"
-        spec = _spec(metafunc.definition)
-        metafunc.parametrize("kafka_cluster", [spec], indirect=True, ids=[name], scope=scope)
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Forget a cluster that a test has closed, and note which topics existed before this test."""
-    run = item.config.stash.get(_RUN, None)
-    if run and run.kept and _uses_kafka(item):
-        spec, forget = run.kept
-        if run.clusters.running(spec) is None:
-            forget()
-    cluster = run and _uses_kafka(item) and run.clusters.running(_spec(item))
-    if run:
-        # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
-        if not cluster:
-            run.before = set()
-        elif any(broker.state == "running" for broker in cluster.brokers):
-            run.before = set(cluster.admin().list_topics())
+    """Forget a cluster that is not this test's, or is closed, and note which topics existed before this test."""
+    item.config.stash[_TEST] = item
+    if (run := item.config.stash.get(_RUN, None)) is None:
+        return
+    run.has_failed = False
+    spec = _options.spec(item)
+    cluster = None if _options.is_own(item) else run.clusters.running(spec)
+    if cluster is not run.shared() or cluster is None:
+        run.forget()
+    # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
+    if not (cluster and _uses_kafka(item)):
+        run.before = set()
+    elif any(broker.state == "running" for broker in cluster.brokers):
+        run.before = set(cluster.admin().list_topics())
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> Generator[None, object, object]:
     """Heal the clusters after the end of a fixture that has stopped a broker for several tests."""
     run = request.config.stash.get(_RUN, None)
-    if run is None or fixturedef.scope == "function" or not run.clusters.are_up():
+    if run is None or fixturedef.scope == "function":
+        return (yield)
+    if fixturedef.argname not in _OF_CLUSTER and (_OF_CLUSTER | run.lasting).intersection(fixturedef.argnames):
+        run.lasting.add(fixturedef.argname)
+        request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
+    if not run.clusters.are_up():
         return (yield)
     has_stopped = False
     # Added first, so that it runs after the fixture's own end.
@@ -136,6 +150,7 @@ def pytest_runtest_makereport(
     made = yield
     run = item.config.stash.get(_RUN, None)
     if run and made.failed and made.when != "teardown":
+        run.has_failed = True
         shown = _topics_of(item, run)
         if shown:
             made.sections.append((_TOPICS, shown))
@@ -158,36 +173,48 @@ def _kafka_run(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture(autouse=True)
 def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
-    """Heal the clusters after the test's own fixtures have ended, and then close what needs a healthy cluster."""
+    """After the test's own fixtures, heal the clusters, close what needs that, and end what the test has left."""
     run = pytestconfig.stash.get(_RUN, None)
     # A fixture of a class or a module may have stopped a broker for all its tests.
     heals = run is None or run.clusters.are_up()
+    cluster = run.shared() if run and heals and _uses_kafka(pytestconfig.stash[_TEST]) else None
+    leftovers = None
+    if run and cluster:
+        from pytest_strandline._leftovers import Leftovers
+
+        leftovers = Leftovers(cluster, keeps_older=bool(run.lasting))
     with ExitStack() as closing:
         yield closing
         run = pytestconfig.stash.get(_RUN, None)
+        if run and run.kept and run.kept[0] is None:
+            run.forget()
         if run and heals:
             run.clusters.heal()
+    # A lasting fixture's client may join its group in the background, or keep a transaction open for later tests.
+    if run and leftovers and run.shared() and (run.has_failed or not run.lasting):
+        leftovers.end()
 
 
 @pytest.fixture(scope="session")
 def kafka_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
     """A Kafka cluster in this process, a `strandline.Cluster`; a parameter may be a dict of broker config keys."""
-    requested = getattr(request, "param", None)
-    spec = _default_spec(request.config)
-    spec = spec.but(requested) if isinstance(requested, dict) else requested or spec
-    if spec.seed:
-        with _kafka_run.clusters.copy(spec) as copy:
-            yield copy
-        return
-    cluster = _kafka_run.clusters.get(spec)
-    # pytest has no public way to end a fixture early.
+    # pytest has no public way to end a fixture early. It keeps the error of a failed setup until then.
     own: Any = request
-    _kafka_run.kept = spec, lambda: own._fixturedef.finish(own)
-    yield cluster
+    _kafka_run.kept = None, (finish := lambda: own._fixturedef.finish(own))
+    test = request.config.stash[_TEST]
+    spec = _options.spec(test)
+    if _options.is_own(test):
+        with _own_cluster(spec, request.session, _kafka_run) as cluster:
+            yield cluster
+    else:
+        cluster = _kafka_run.clusters.get(spec)
+        _kafka_run.kept = spec, finish
+        yield cluster
     _kafka_run.kept = None
-    # Other clusters are kept for later tests.
-    if spec.clock == "manual":
-        _kafka_run.clusters.stop(spec)
+
+
+def _own_cluster(spec: ClusterSpec, session: pytest.Session, run: _Run) -> Cluster:
+    return run.clusters.copy(spec, _options.first_user(spec, session)) if spec.seed else spec.start()
 
 
 @pytest.fixture(scope="session")
@@ -210,15 +237,9 @@ def kafka_topic_factory(
     from strandline.testing import TopicFactory
 
     node = request.node
-    requested = _requested(node)
-    if _wants_another(requested) and "kafka_cluster" not in _params(node):
-        pytest.fail(
-            f"{node.nodeid}: the marker asks for another cluster, and the test names no Kafka fixture "
-            "among its arguments: name one, instead of looking it up by request.getfixturevalue()",
-            pytrace=False,
-        )
-    config = {**_pairs(request.config, "strandline_topic_config"), **requested["topic_config"]}
-    partitions = requested["partitions"] or _partitions(request.config)
+    requested = _options.requested(node)
+    config = {**_options.pairs(request.config, "strandline_topic_config"), **requested["topic_config"]}
+    partitions = requested["partitions"] or _options.partitions(request.config)
     factory = _kafka_run.factories[node.nodeid] = TopicFactory(kafka_cluster, node.name, partitions, config)
     _kafka_cleanup.callback(_delete_topics, factory)
     yield factory
@@ -266,8 +287,8 @@ def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[
         __tracebackhide__ = True
         with ExitStack() as stack:
             if options.get("cluster") is None:
-                spec = _spec(request.node)
-                options["cluster"] = stack.enter_context(_kafka_run.clusters.copy(spec) if spec.seed else spec.start())
+                spec = _options.spec(request.node)
+                options["cluster"] = stack.enter_context(_own_cluster(spec, request.session, _kafka_run))
             report = explore(program, **options)
         report.check()
         request.node.add_report_section("call", "kafka_explore", str(report))
@@ -290,7 +311,7 @@ def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
 
     def replay_and_show(snapshot: Any, old: Any, new: Any, **options: Any) -> Differences:
         __tracebackhide__ = True
-        differences = replay(snapshot, old, new, **{"config": dict(_spec(request.node).config), **options})
+        differences = replay(snapshot, old, new, **{"config": dict(_options.spec(request.node).config), **options})
         request.node.add_report_section("call", "kafka_replay", repr(differences))
         return differences
 
@@ -299,84 +320,6 @@ def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
 
 def _uses_kafka(item: pytest.Item) -> bool:
     return "kafka_cluster" in getattr(item, "fixturenames", ())
-
-
-def _params(item: pytest.Item) -> dict[str, Any]:
-    """Return the parameters of the test's fixtures."""
-    callspec = getattr(item, "callspec", None)
-    return callspec.params if callspec else {}
-
-
-def _requested(node: pytest.Item) -> dict[str, Any]:
-    """Return the marker values of a test, of its class and of its module; the nearest wins."""
-    requested: dict[str, Any] = {
-        "config": {},
-        "topic_config": {},
-        "partitions": None,
-        "clock": None,
-        "tls": None,
-        "users": None,
-        "acls": None,
-        "seed": None,
-    }
-    for marker in node.iter_markers("kafka"):
-        wrong = [f"{name}=" for name in marker.kwargs if name not in requested] + [repr(value) for value in marker.args]
-        if wrong:
-            pytest.fail(
-                f"{node.nodeid}: pytest.mark.kafka does not take {', '.join(wrong)}: it takes config={{...}}, "
-                "topic_config={...}, partitions=n, clock='manual', tls=True, users={...}, acls=[...] and seed=function",
-                pytrace=False,
-            )
-        for name in ("config", "topic_config"):
-            requested[name] = {**marker.kwargs.get(name, {}), **requested[name]}
-        for name in ("partitions", "clock", "tls", "users", "acls", "seed"):
-            requested[name] = marker.kwargs.get(name) if requested[name] is None else requested[name]
-    return requested
-
-
-def _wants_another(requested: dict[str, Any]) -> bool:
-    return requested["acls"] is not None or any(requested[name] for name in ("config", "clock", "tls", "users", "seed"))
-
-
-def _default_spec(config: pytest.Config) -> ClusterSpec:
-    from strandline.testing import ClusterSpec
-
-    return ClusterSpec().but(_pairs(config, "strandline_config"))
-
-
-def _spec(item: pytest.Item) -> ClusterSpec:
-    """Return the spec of the test's cluster."""
-    default = _default_spec(item.config)
-    given = _params(item).get("kafka_cluster")
-    if isinstance(given, dict):
-        return default.but(given)
-    requested = _requested(item)
-    return given or default.but(
-        requested["config"],
-        requested["clock"],
-        requested["tls"],
-        requested["users"],
-        requested["acls"],
-        requested["seed"],
-    )
-
-
-def _pairs(config: pytest.Config, option: str) -> dict[str, str]:
-    """Read an option of KEY=VALUE lines."""
-    pairs = {}
-    for line in config.getini(option):
-        key, equals, value = line.partition("=")
-        if not equals or not key.strip():
-            pytest.fail(f"{option}: {line!r} is not KEY=VALUE", pytrace=False)
-        pairs[key.strip()] = value.strip()
-    return pairs
-
-
-def _partitions(config: pytest.Config) -> int:
-    text = str(config.getini("strandline_topic_partitions"))
-    if not text.isdecimal() or int(text) < 1:
-        pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a number, at least 1", pytrace=False)
-    return int(text)
 
 
 def _topics_of(item: pytest.Item, run: _Run) -> str:

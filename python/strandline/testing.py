@@ -16,7 +16,9 @@ test_prices-UA [b'119.00']
 from __future__ import annotations
 
 import hashlib
+import inspect
 import itertools
+import logging
 import operator
 import re
 import time
@@ -27,6 +29,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import Duration, convert
+from strandline._seeds import fill
 from strandline._strandline import Cluster, Message, Topic
 from strandline._system import locked
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
@@ -164,38 +167,43 @@ class Clusters:
             self._running.append((spec, cluster))
         return cluster
 
-    def copy(self, spec: ClusterSpec) -> Cluster:
+    def copy(self, spec: ClusterSpec, name: str | None = None) -> Cluster:
         """Return a new copy of the cluster that the seed of a spec has filled; the caller closes it.
 
         Parameters
         ----------
         spec : ClusterSpec
             The configuration of the cluster, with a seed.
+        name : str, optional
+            What the processes that share a folder call this seed. A function at the top level of a module needs none.
+            Any other seed without a name is called once in each process.
         """
         seeded = self.running(spec)
         if seeded is None:
-            seeded = self._seeded(spec)
+            seeded = self._seeded(spec, name)
             self._running.append((spec, seeded))
         return seeded.fork()
 
-    def _seeded(self, spec: ClusterSpec) -> Cluster:
+    def _seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
         assert spec.seed is not None
-        if self._shared is None:
+        if name is None and inspect.isfunction(spec.seed) and "<" not in spec.seed.__qualname__:
+            name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
+        if self._shared is None or name is None:
             cluster = spec.start()
             try:
-                spec.seed(cluster)
+                fill(cluster, spec.seed)
             except BaseException:
                 cluster.close()
                 raise
             return cluster
         # The first process fills a cluster, and the others wait for its snapshot.
-        text = f"{spec.seed.__module__}.{spec.seed.__qualname__} {replace(spec, seed=None)}"
+        text = f"{name} {replace(spec, seed=None)}"
         snapshot = self._shared / hashlib.sha256(text.encode()).hexdigest()[:16]
         self._shared.mkdir(parents=True, exist_ok=True)
         with locked(snapshot.with_suffix(".lock")):
             if not snapshot.exists():
                 with spec.start() as cluster:
-                    spec.seed(cluster)
+                    fill(cluster, spec.seed)
                     cluster.snapshot(snapshot)
         return spec.start(from_snapshot=snapshot)
 
@@ -280,10 +288,13 @@ class KafkaTopic(str):
         """The `Topic` object: its partitions, offsets and configs, and `scan()`."""
         return self.cluster.topic(self.name)
 
-    def messages(self, count: int | None = None, timeout: Duration = 10.0) -> list[Message]:
+    def messages(
+        self,
+        count: int | None = None,
+        timeout: Duration = 10.0,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
+    ) -> list[Message]:
         """Read all records of the topic, in the order of its partitions and offsets.
-
-        Like a consumer by default, this includes the records of aborted transactions. A scan leaves them out.
 
         Parameters
         ----------
@@ -291,6 +302,9 @@ class KafkaTopic(str):
             First wait until the topic has at least this many records. By default it does not wait.
         timeout : float, str or timedelta, default 10.0
             How long to wait for them, in seconds.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            By default, as for a consumer, the records of open and aborted transactions are included, and a warning is
+            logged if there is one.
 
         Raises
         ------
@@ -307,18 +321,34 @@ class KafkaTopic(str):
                 self.cluster.wait_healthy(timeout)
             except TimeoutError:
                 raise AssertionError(f"no broker ran within {timeout} s, so {self.name} cannot be read") from None
-        found = _last_messages(self.cluster, self.name)
-        if len(found) >= wanted:
-            return found
-        with self.cluster.consumer(self.name, auto_offset_reset="earliest") as consumer:
-            arrived = 0
-            while arrived < wanted and (left := until - time.monotonic()) > 0:
-                arrived += len(consumer.poll(timeout=left))
-        found = _last_messages(self.cluster, self.name)
+        found = self._read(isolation_level)
+        if len(found) < wanted:
+            level = isolation_level or "read_uncommitted"
+            with self.cluster.consumer(self.name, auto_offset_reset="earliest", isolation_level=level) as consumer:
+                arrived = 0
+                while arrived < wanted and (left := until - time.monotonic()) > 0:
+                    arrived += len(consumer.poll(timeout=left))
+            found = self._read(isolation_level)
+        if isolation_level is None and found and self.cluster.admin().list_transactions():
+            committed = {(message.partition, message.offset) for message in self._read("read_committed")}
+            if others := [message for message in found if (message.partition, message.offset) not in committed]:
+                logging.getLogger("strandline").warning(
+                    "messages() returns %d record(s) of %s that a reader of committed records does not get, because a "
+                    "transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
+                    len(others),
+                    self.name,
+                )
         if len(found) < wanted:
             lines = "".join(f"\n  partition {message.partition}  {_line(message)}" for message in found[-_RECORDS:])
             raise AssertionError(f"{len(found)} of {wanted} records arrived in {self.name} within {timeout} s{lines}")
         return found
+
+    def _read(self, isolation_level: str | None) -> list[Message]:
+        if isolation_level in (None, "read_uncommitted"):
+            return _last_messages(self.cluster, self.name)
+        config = {"auto.offset.reset": "earliest", "isolation.level": isolation_level, "fetch.max.wait.ms": 10}
+        with self.cluster.consumer(self.name, stop_at_end=True, config=config) as consumer:
+            return sorted(consumer, key=lambda message: (message.partition, message.offset))
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
         """Pickle only the name, because the cluster exists only in this process."""

@@ -310,17 +310,23 @@ def test_a_wrong_marker_is_reported(pytester: pytest.Pytester) -> None:
         """
     )
     result = pytester.runpytest_subprocess()
-    result.stdout.fnmatch_lines("*pytest.mark.kafka does not take brokers=: it takes config={...}*")
+    result.stdout.fnmatch_lines("*pytest.mark.kafka does not take brokers=: it takes fresh=True, config={...}*")
+
+
+def test_the_marker_also_holds_for_a_fixture_that_is_looked_up(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import pytest
 
+        def test_first(kafka_cluster): ...
+
         @pytest.mark.kafka(config={"num.partitions": 7})
         def test_hidden(request):
-            request.getfixturevalue("kafka_topic")
+            request.getfixturevalue("kafka_producer").send("new", "a").result()
+            assert len(request.getfixturevalue("kafka_cluster").topic("new").latest_offsets()) == 7
         """
     )
-    pytester.runpytest_subprocess().stdout.fnmatch_lines("*name one, instead of looking it up*")
+    pytester.runpytest().assert_outcomes(passed=2)
 
 
 def test_the_report_of_a_failed_test_shows_its_topics(pytester: pytest.Pytester) -> None:
@@ -419,7 +425,7 @@ def test_a_run_without_fixtures_loads_nothing(pytester: pytest.Pytester) -> None
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
-    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines("@pytest.mark.kafka(config={}, *")
+    pytester.runpytest_subprocess("--markers").stdout.fnmatch_lines("@pytest.mark.kafka(fresh=False, config={}, *")
 
 
 def test_pytest_lists_the_fixtures() -> None:

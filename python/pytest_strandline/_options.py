@@ -1,0 +1,87 @@
+"""Reads what the marker `kafka` and the options of pyproject.toml request for a test."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from strandline.testing import ClusterSpec
+
+# The marker's values that the nearest marker sets alone. The dicts of all markers are merged.
+_SINGLE = ("fresh", "partitions", "clock", "tls", "users", "acls", "seed")
+
+
+def requested(node: pytest.Item) -> dict[str, Any]:
+    """Return the marker values of a test, of its parameters, of its class and of its module; the nearest wins."""
+    values: dict[str, Any] = {"config": {}, "topic_config": {}, **dict.fromkeys(_SINGLE)}
+    for marker in markers(node):
+        wrong = [f"{name}=" for name in marker.kwargs if name not in values] + [repr(value) for value in marker.args]
+        if wrong:
+            pytest.fail(
+                f"{node.nodeid}: pytest.mark.kafka does not take {', '.join(wrong)}: it takes fresh=True, "
+                "config={...}, topic_config={...}, partitions=n, clock='manual', tls=True, users={...}, acls=[...] "
+                "and seed=function",
+                pytrace=False,
+            )
+        for name in ("config", "topic_config"):
+            values[name] = {**marker.kwargs.get(name, {}), **values[name]}
+        for name in _SINGLE:
+            values[name] = marker.kwargs.get(name) if values[name] is None else values[name]
+    return values
+
+
+def markers(node: pytest.Item) -> list[pytest.Mark]:
+    """Return the test's markers, the nearest first. pytest lists those of a parameter after those of the function."""
+    own = [marker for marker in node.callspec.marks if marker.name == "kafka"] if hasattr(node, "callspec") else []
+    return [*own, *node.iter_markers("kafka")]
+
+
+def is_own(item: pytest.Item) -> bool:
+    """Return whether no other test may use the test's cluster. One with a moved clock or a seed is never shared."""
+    fresh, wanted = requested(item)["fresh"], spec(item)
+    return bool(item.config.getini("strandline_fresh") if fresh is None else fresh) or bool(
+        wanted.clock == "manual" or wanted.seed
+    )
+
+
+def spec(item: pytest.Item) -> ClusterSpec:
+    """Return the spec of the test's cluster."""
+    from strandline.testing import ClusterSpec
+
+    values = requested(item)
+    marked = ClusterSpec().but(
+        pairs(item.config, "strandline_config") | values["config"],
+        *(values[name] for name in ("clock", "tls", "users", "acls", "seed")),
+    )
+    given = item.callspec.params.get("kafka_cluster") if hasattr(item, "callspec") else None
+    return marked.but(given) if isinstance(given, dict) else given or marked
+
+
+def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:
+    """Return the first test with the seed of a spec. That names the seed alike in all workers of pytest-xdist."""
+    for item in session.items:
+        seeds = (marker.kwargs.get("seed") for marker in markers(item))
+        if next(filter(None, seeds), None) == wanted.seed:
+            return item.nodeid
+    return None
+
+
+def pairs(config: pytest.Config, option: str) -> dict[str, str]:
+    """Read an option of KEY=VALUE lines."""
+    found = {}
+    for line in config.getini(option):
+        key, equals, value = line.partition("=")
+        if not equals or not key.strip():
+            pytest.fail(f"{option}: {line!r} is not KEY=VALUE", pytrace=False)
+        found[key.strip()] = value.strip()
+    return found
+
+
+def partitions(config: pytest.Config) -> int:
+    """Read the number of partitions of the fixtures' topics."""
+    text = str(config.getini("strandline_topic_partitions"))
+    if not text.isdecimal() or int(text) < 1:
+        pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a number, at least 1", pytrace=False)
+    return int(text)
