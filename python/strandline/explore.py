@@ -25,6 +25,7 @@ from strandline._explore.rules import Rules, early_ends
 from strandline._explore.run import Run
 from strandline._explore.schedule import AT_LINES, KINDS, parse
 from strandline._explore.trial import Trial
+from strandline._seeds import fill
 from strandline._strandline import Cluster
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ def explore(
         and `{folder}` are replaced. Both get the variables `KAFKA_BOOTSTRAP_SERVERS` and `STRANDLINE_RUN_FOLDER`.
         A parameter with a default gets the `Run` only if it is named `run` or annotated as one.
     seed : callable, optional
-        Gets a `Cluster` once, and writes the program's input. A few records are enough.
+        Gets a `Cluster` once, and writes the program's input. A few records are enough. It may be `async def`.
     outcome : callable, optional
         Gets the `Run` after its end, and returns the work that was done, as a list in any order, or as the rows of a
         data frame. By default the keys and values of the committed records in the topics that the program wrote to.
@@ -86,7 +87,8 @@ def explore(
     faults : {1, 2}, default 1
         With 2, pairs of faults follow the single ones.
     kinds : list of str, optional
-        The faults to try, of "stall", "hold", "lose", "kill", "kill-after" and "zombie"; by default all.
+        The faults to try, of "stall", "hold", "lose", "kill", "kill-after", "zombie", "raise" and "refuse"; by
+        default all.
     max_runs : int, default 200
         The largest number of schedules to try.
     repeats : int, default 3
@@ -125,7 +127,7 @@ def explore(
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout, trace = convert.seconds("timeout", timeout), convert.paths("trace", trace)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
-    _check_plain(seed=seed, outcome=outcome, done=done, reset=reset)
+    _check_plain(outcome=outcome, done=done, reset=reset)
     if not all(map(os.path.exists, trace)):
         raise ValueError(f"trace is {trace!r}: it must be a list of files and folders that exist")
     only = None if schedule is None else parse(schedule)
@@ -138,7 +140,7 @@ def explore(
         launcher = stack.enter_context(closing(Launcher(program, folder / "server", trace)))
         seeded = stack.enter_context(Cluster() if cluster is None else _fork(cluster))
         if seed is not None:
-            seed(seeded)
+            fill(seeded, seed)
         launcher.wait_ready()
         rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded.admin()))
         return Explorer(seeded, launcher, folder, rules, options).explore()
@@ -170,7 +172,7 @@ def replay(
         Headers and fields of JSON values that do not count, as in `Cluster.diff`. Timestamps and offsets never count.
     by : {"key", "offset"}, default "key"
         Match the records of each key in their order, or those of each partition. If the records of a key, or those
-        without one, are in several partitions, "key" matches them in any order.
+        without one, are in several partitions or may come from several, "key" matches them in any order.
     topics : str, Topic or list of those, optional
         The topics to compare; by default those that either version wrote to.
     rewind : bool, default True
@@ -214,6 +216,7 @@ def replay(
         rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded.admin()))
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written: set[str] = set()
+        read: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
             with closing(Trial(forks[name], launcher, folder / name, rules, threading.Event())) as trial:
@@ -223,6 +226,7 @@ def replay(
             if course.stuck:
                 raise unfinished(f"the {name} version", course)
             written.update(course.written)
+            read.update(course.read)
             for reason in early_ends(f"the {name} version", [course]):
                 warnings.warn(f"the replay may be incomplete: {reason}", stacklevel=2)
         if not written:
@@ -232,7 +236,7 @@ def replay(
             )
         existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
         compared = comparison.chosen(wanted, written, existing)
-        return comparison.differences(forks["new"], forks["old"], compared, ignored, by, recorded)
+        return comparison.differences(forks["new"], forks["old"], compared, ignored, by, recorded, read)
 
 
 def _check_positive(**values: float) -> None:

@@ -8,6 +8,7 @@ pub mod temporary;
 pub mod time;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -36,6 +37,14 @@ use strandline_security::token::TokenSource;
 use strandline_tiered::Files;
 
 use crate::brokers::Brokers;
+
+static COMMITS_SOON: AtomicBool = AtomicBool::new(false);
+
+/// Gives each new consumer of this process an `auto.commit.interval.ms` of 50, for the explorer's runs with faults.
+#[pyfunction]
+pub fn _commit_soon() {
+    COMMITS_SOON.store(true, Ordering::Relaxed);
+}
 
 /// A cluster, as its clients see it.
 pub struct Source {
@@ -240,6 +249,9 @@ impl Source {
         all.extend(of_scope(scope, &self.config));
         all.extend(own);
         all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
+        if scope == Scope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
+            all.push(("auto.commit.interval.ms", "50"));
+        }
         let (values, notices) = Values::client(scope, all).map_err(|error| errors::config(&error))?;
         warn(py, &given.notices)?;
         if self.registry.is_none() && !given.registry.is_empty() {

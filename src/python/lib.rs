@@ -70,6 +70,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_runtime::{_after_fork, _at_exit};
     #[pymodule_export]
+    use strandline_python_source::_commit_soon;
+    #[pymodule_export]
     use strandline_python_tables::batches::{NativeBatch, NativeBatches};
     #[pymodule_export]
     use strandline_python_tables::data_dir::{DataDir, DataDirTopic, open_log};

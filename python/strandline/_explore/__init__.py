@@ -14,6 +14,6 @@
 | `comparison` | compares what the two versions of a replay wrote |
 | `launcher`, `server` | the test's side of the fork server, and the server |
 | `tracer`, `run` | in the program's process: counts lines and stops at one; the program's argument |
-| `records` | in the program's process: follows which functions are working on a record |
+| `clients`, `work` | in the program's process: wrap the polls of the clients, and follow who is working on a record |
 | `tasks` | in the program's process: stalls one task of asyncio |
 """

@@ -1,7 +1,8 @@
 """Compares what two versions of a program wrote.
 
 `Cluster.diff` matches the records of a key in their order. Records in different partitions have no order, and clients
-spread those without a key at random. So equal records of such a key are paired first, and each pair gets its own key.
+spread those without a key at random. Neither have the results of records in different partitions of the input. So
+equal records of such a key are paired first, and each pair gets its own key.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ def differences(
     ignore: Sequence[str],
     by: Literal["key", "offset"],
     recorded: Cluster,
+    inputs: Collection[str],
 ) -> Differences:
     """Return the differences of these topics in two forks of `recorded`. This may rewrite them in both."""
     ignored = ["timestamp", "offset", *ignore]
@@ -47,12 +49,16 @@ def differences(
     if not found or by != "key":
         return found
     is_rewritten = False
+    # The input gives an order to a key that it has in one partition, and to all keys if it has one partition.
+    read = [one for topic in inputs for one in committed(recorded.bootstrap_servers, topic)]
+    is_mixed = len({(one.topic, one.partition) for one in read}) > 1
+    ordered = {one.key for one in read} - _spread_keys(read) if is_mixed else None
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
-        if _partitions(new, topic) == _partitions(old, topic) == 1:
+        if _partitions(new, topic) == _partitions(old, topic) == 1 and not is_mixed:
             continue
         ours, theirs = committed(new.bootstrap_servers, topic), committed(old.bootstrap_servers, topic)
         ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
-        if matched := pairs(ours, theirs, ignore, ends):
+        if matched := pairs(ours, theirs, ignore, ends, ordered):
             keys = [uuid4().bytes for _ in matched]
             _rewrite(new, topic, ours, dict(zip(matched.keys(), keys, strict=True)))
             _rewrite(old, topic, theirs, dict(zip(matched.values(), keys, strict=True)))
@@ -61,9 +67,13 @@ def differences(
 
 
 def pairs(
-    ours: Sequence[Message], theirs: Sequence[Message], ignore: Sequence[str], ends: Sequence[int] = ()
+    ours: Sequence[Message],
+    theirs: Sequence[Message],
+    ignore: Sequence[str],
+    ends: Sequence[int] = (),
+    ordered: Collection[bytes | None] | None = None,
 ) -> dict[int, int]:
-    """Return the indexes of equal records whose key the versions have written to several partitions, after `ends`."""
+    """Return the indexes of equal records whose key is written to several partitions after `ends`, or not `ordered`."""
     written = [
         [one for one in side if one.partition >= len(ends) or one.offset >= ends[one.partition]]
         for side in (ours, theirs)
@@ -71,6 +81,8 @@ def pairs(
     # A key with older records has no order either if the versions have chosen different partitions.
     known = {one.key for one in ours if one.partition < len(ends) and one.offset < ends[one.partition]}
     unordered = _spread_keys(written[0]) | _spread_keys(written[1]) | (_spread_keys(written[0] + written[1]) & known)
+    if ordered is not None:
+        unordered |= {one.key for one in written[0] if one.key not in ordered}
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
     for at, message in enumerate(theirs):
         if message.key in unordered:
@@ -83,8 +95,8 @@ def pairs(
 
 
 def _spread_keys(messages: Sequence[Message]) -> set[bytes | None]:
-    first: dict[bytes | None, int] = {}
-    return {one.key for one in messages if first.setdefault(one.key, one.partition) != one.partition}
+    first: dict[bytes | None, tuple[str, int]] = {}
+    return {one.key for one in messages if first.setdefault(one.key, place := (one.topic, one.partition)) != place}
 
 
 def _content(message: Message, ignore: Sequence[str]) -> Hashable:

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+import queue
 import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing, contextmanager, suppress
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._explore import judge, search
 from strandline._explore.report import ExplorationError, Finding, Report, Result, hint
 from strandline._explore.rules import Course, Rules, early_ends, learned
 from strandline._explore.schedule import AT_LINES, KINDS, Line, name_of
-from strandline._explore.trial import Trial
+from strandline._explore.trial import Cancelled, Trial
 
 if TYPE_CHECKING:
     from strandline._explore.judge import Expectation
@@ -27,10 +30,10 @@ if TYPE_CHECKING:
     from strandline._explore.schedule import Kind, Schedule
     from strandline._strandline import Cluster
 
-# The runs without faults are idle for different times, so that the lines of idle polls have different counts.
-_LINGERS = (0.0, 0.25, 0.55)
-# How long lost or doubled work waits for the runs beside it, which may be stuck, in seconds.
-_STRAGGLING = 4.0
+_NEVER = (
+    "what no exploration tries: other input than that of the seed, such as a larger batch; another order of threads; "
+    "a broker that fails; and a crash inside a line or a library"
+)
 
 
 @dataclass(frozen=True)
@@ -83,6 +86,10 @@ def _unjudged(schedule: Schedule, story: list[str], error: Exception) -> Explora
     return ExplorationError("\n".join(lines))
 
 
+def _some(names: list[str]) -> str:
+    return ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
+
+
 class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
@@ -94,8 +101,14 @@ class Explorer:
         self._cancelled = threading.Event()
         self._report = Report(options.expect)
         self._expected: list[object] = []
-        self._covers_work = False
         self._is_outcome_a_set = False
+        self._lines: dict[str, set[tuple[str, int]]] = {"function": set(), "line": set(), "idle": set()}
+        # How long lost or doubled work waits for the runs beside it, which may be stuck.
+        self._patience = 0.0
+        # The test's functions run in its thread, which may own a connection. In an event loop they could not call
+        # `asyncio.run` there.
+        self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
+        self._has_loop = asyncio._get_running_loop() is not None
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
@@ -109,33 +122,81 @@ class Explorer:
         finally:
             self._cancelled.set()
             self._pool.shutdown(cancel_futures=True)
-        self._warn()
+        self._add_doubts(points)
         self._report.seconds = time.monotonic() - began
         return self._report
 
-    def _play(self, schedule: Schedule, linger: float = 0.0) -> _Played:
+    def _ask(self, function: Callable[[Run], object], run: Run) -> Any:
+        """Return the result of one of the test's functions, which `_serve` calls."""
+        if self._has_loop:
+            return function(run)
+        answer: Future[object] = Future()
+
+        def call() -> None:
+            try:
+                answer.set_result(function(run))
+            except Exception as error:
+                answer.set_exception(error)
+
+        self._calls.put(call)
+        while not wait([answer], 0.1).done:
+            if self._cancelled.is_set():
+                raise Cancelled
+        return answer.result()
+
+    def _submit(self, function: Callable[..., Any], *arguments: object) -> Future[Any]:
+        future = self._pool.submit(function, *arguments)
+        future.add_done_callback(lambda _: self._calls.put(bool))
+        return future
+
+    def _serve(self, futures: Collection[Future[Any]], patience: float = math.inf) -> list[Future[Any]]:
+        """Call the test's functions for the runs until one of them ends. Return those that have ended."""
+        until = time.monotonic() + patience
+        while not (ended := [future for future in futures if future.done()]) and time.monotonic() < until:
+            with suppress(queue.Empty):
+                self._calls.get(timeout=0.1)()
+        return ended
+
+    def _all(self, function: Callable[..., Any], *arguments: object) -> list[Any]:
+        futures = [self._submit(function, argument) for argument in arguments]
+        return [self._serve([future])[0].result() for future in futures]
+
+    @contextmanager
+    def _trial(self, rules: Rules) -> Iterator[Trial]:
+        with (
+            tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder,
+            self._seeded.fork() as cluster,
+            closing(Trial(cluster, self._launcher, Path(folder), rules, self._cancelled)) as trial,
+        ):
+            if self._options.reset is not None:
+                self._ask(self._options.reset, trial.run)
+            yield trial
+
+    def _work_at_start(self, rules: Rules) -> list[object]:
+        """Return the outcome of a run that has not begun, if it can be read."""
+        if self._options.outcome is not None:
+            with self._trial(rules) as trial, suppress(Exception):
+                return self._work(trial.run, Course())
+        return []
+
+    def _play(self, schedule: Schedule) -> _Played:
         def done(run: Run) -> object:
             with judging():
-                return self._rules.done and self._rules.done(run)
+                return self._rules.done and self._ask(self._rules.done, run)
 
         @contextmanager
         def judging() -> Iterator[None]:
             try:
                 yield
             except Exception as error:
-                if not schedule:
+                if not schedule or isinstance(error, Cancelled):
                     raise
                 raise _unjudged(schedule, trial.story(), error) from error
 
-        rules = replace(self._rules, linger=linger, done=done if self._rules.done else None)
-        with ExitStack() as stack:
-            folder = tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True)
-            path = Path(stack.enter_context(folder))
-            cluster = stack.enter_context(self._seeded.fork())
-            trial = stack.enter_context(closing(Trial(cluster, self._launcher, path, rules, self._cancelled)))
-            if self._options.reset is not None:
-                self._options.reset(trial.run)
+        with self._trial(replace(self._rules, done=done if self._rules.done else None)) as trial:
             course = trial.play(schedule)
+            for kind, lines in self._lines.items():
+                lines.update(course.lines.get(kind, ()))
             if course.has_yielded:
                 # If no work is missing, only a commit is. The outcome of a stuck run need not be readable.
                 with suppress(Exception):
@@ -148,24 +209,25 @@ class Explorer:
         if self._options.outcome is None:
             messages = (message for topic in course.written for message in run.messages(topic))
             return [Written(message.topic, message.key, message.value) for message in messages]
+        work: list[object] = self._ask(self._items, run)
+        return work
+
+    def _items(self, run: Run) -> list[object]:
+        assert self._options.outcome is not None
         work = self._options.outcome(run)
         self._is_outcome_a_set |= isinstance(work, AbstractSet)
         return judge.items_of(work)
 
-    def _warn(self) -> None:
-        """Add what makes a report without findings doubtful."""
+    def _add_doubts(self, points: search.Points) -> None:
+        """Add what no run has covered, and what makes a report without findings doubtful."""
+        if lines := search.unreached(self._lines["function"] - self._lines["line"]):
+            self._report.not_tried.append(f"{_some(lines)}, which no run has reached")
+        self._report.not_tried.append(_NEVER)
         options, results, warnings = self._options, self._report.results, self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
             warnings.append("outcome returns a set, which cannot show work that is done twice: return a list")
-        is_stalled = any(result.schedule.startswith("stall:") for result in results)
-        has_timer = any(step.endswith("in the background") for result in results for step in result.story)
-        if self._rules.hides_timer and is_stalled and not has_timer:
-            warnings.append(
-                f"a stall of {self._rules.commit_interval:.1f} s may be too short, because no timer of the client has "
-                "committed in any run: if it has auto-commit, shorten auto.commit.interval.ms, as run.config does"
-            )
-        if options.schedule is None and not self._covers_work and any(kind in AT_LINES for kind in options.kinds):
-            advice = "keep the polled records in a variable, and name installed packages in trace="
+        if options.schedule is None and not points.working and any(kind in AT_LINES for kind in options.kinds):
+            advice = "poll and work in different lines, and name installed packages in trace="
             warnings.append(
                 "no line that works on a record is a point, so a loss by auto-commit cannot show: "
                 + ("pass a function instead of a command" if self._launcher.is_command else advice)
@@ -175,11 +237,18 @@ class Explorer:
 
     def _learn(self) -> search.Points:
         """Run the program without faults, and take its outcome, its pace and its points from that."""
-        plain = []
-        for played in self._pool.map(self._play, [()] * len(_LINGERS), _LINGERS):
-            if played.course.stuck:
-                raise unfinished("the program", played.course)
-            plain.append(played)
+        [before] = self._all(self._work_at_start, self._rules)
+        plain: list[_Played] = []
+        # The first run has the program's own timers, and shows how long it rests at its work.
+        for count in (1, 2):
+            began = time.monotonic()
+            plain += self._all(self._play, *[()] * count)
+            self._patience = 4 * (time.monotonic() - began)
+            if stuck := [played.course for played in plain if played.course.stuck]:
+                raise unfinished("the program", stuck[0])
+            courses = [played.course for played in plain]
+            points = search.common([course.points for course in courses], self._lines["idle"])
+            self._rules = learned(self._rules, courses, points.steady if count == 2 else frozenset())
         self._expected = plain[0].work
         for played in plain[1:]:
             only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
@@ -194,16 +263,18 @@ class Explorer:
                 "the outcome of a run without faults is empty, so no loss could show: let seed= write the program's "
                 "input, and pass outcome= if the program does not write its results to topics"
             )
-        courses = [played.course for played in plain]
-        points = search.common([course.points for course in courses])
-        self._rules = learned(self._rules, courses, points.steady)
-        self._covers_work = search.covers_work(points, [course.points for course in courses])
+        [after] = self._all(self._work_at_start, self._rules)
+        if left := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+            self._report.warnings.append(
+                f"the outcome has {judge.listed(left)} before the program has started, so a loss of that cannot show: "
+                "keep the work in run.folder, or pass a reset= that removes it"
+            )
         self._report.warnings += early_ends("the program", courses)
         return points
 
     def _search(self, points: search.Points) -> None:
         options, not_tried = self._options, self._report.not_tried
-        schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds)]
+        schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds, points.working)]
         if not schedules:
             raise ExplorationError(
                 f"the program has no point for the faults {', '.join(options.kinds)}: it must send one of the requests "
@@ -214,7 +285,7 @@ class Explorer:
             not_tried.append("pairs of faults; faults=2 tries them")
         else:
             firsts = [(one.schedule, search.named(one.course.points, points.files, points.steady)) for one in passed]
-            self._try(search.pairs(firsts, options.kinds), "pairs of faults")
+            self._try(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
         if left_out := [kind for kind in KINDS if kind not in options.kinds]:
             not_tried.append(f"the faults {', '.join(left_out)}, which kinds= leaves out")
         if self._launcher.is_command:
@@ -222,8 +293,7 @@ class Explorer:
         elif not any(isinstance(point, Line) for point in points.points):
             not_tried.append("faults at lines, because no line of a traced file runs equally often in each run")
         if points.varying:
-            names = ", ".join(points.varying[:8]) + (", ..." if len(points.varying) > 8 else "")
-            not_tried.append(f"{names}, whose counts differ between runs or reach {search.MOST_HITS}")
+            not_tried.append(f"{_some(points.varying)}, whose counts differ between runs or reach {search.MOST_HITS}")
 
     def _try(self, schedules: list[Schedule], what: str) -> list[_Played]:
         """Try schedules in their order until the search ends. Return the runs that had all their faults and passed."""
@@ -236,12 +306,11 @@ class Explorer:
         while options.find_all or not report.findings:
             while waiting and not suspects and len(running) < options.workers and waiting[0][0] < budget:
                 at, schedule = waiting.popleft()
-                running[self._pool.submit(self._play, schedule)] = at
+                running[self._submit(self._play, schedule)] = at
             if not running:
                 break
             is_urgent = not options.find_all and any(finished[at][1].verdict != "stuck" for at in suspects)
-            patience = _STRAGGLING + self._rules.commit_interval if is_urgent else None
-            ended = wait(running, patience, FIRST_COMPLETED).done
+            ended = self._serve(running, self._patience if is_urgent else math.inf)
             for future in ended:
                 at, played = running.pop(future), future.result()
                 finished[at] = played, self._judged(played)
@@ -294,13 +363,13 @@ class Explorer:
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
-        return [self._judged(played) for played in self._pool.map(self._play, [schedule] * self._options.repeats)]
+        return [self._judged(played) for played in self._all(self._play, *[schedule] * self._options.repeats)]
 
     def _judged(self, played: _Played) -> Result:
         schedule, course, work = played
         lost = [] if course.stuck else judge.without(self._expected, work)
         doubled = judge.without(work, self._expected)
-        verdict = judge.verdict_of(lost, doubled, is_stuck=bool(course.stuck), is_reached=course.is_reached)
+        verdict = judge.verdict_of(self._expected, work, is_stuck=bool(course.stuck), is_reached=course.is_reached)
         return Result(name_of(schedule), verdict, lost, doubled, course.story, course.stuck)
 
     def _fails(self, result: Result) -> bool:

@@ -10,7 +10,7 @@ from numbers import Number
 from typing import Any, Literal, TypeAlias
 
 Expectation: TypeAlias = Literal["at_least_once", "at_most_once", "exactly_once"]
-Verdict: TypeAlias = Literal["clean", "lost", "doubled", "stuck", "not reached"]
+Verdict: TypeAlias = Literal["clean", "lost", "doubled", "changed", "stuck", "not reached"]
 
 EXPECTATIONS = ("at_least_once", "at_most_once", "exactly_once")
 _NAN = object()
@@ -64,12 +64,14 @@ def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
     return left
 
 
-def verdict_of(lost: list[object], doubled: list[object], *, is_stuck: bool, is_reached: bool) -> Verdict:
+def verdict_of(expected: list[object], work: list[object], *, is_stuck: bool, is_reached: bool) -> Verdict:
     """Return how a run has ended. A program that is stuck may still do its work, so nothing counts as lost."""
     if is_stuck:
         return "stuck"
-    if lost or doubled:
-        return "lost" if lost else "doubled"
+    if without(expected, work):
+        return "changed" if set(map(_key, work)) - set(map(_key, expected)) else "lost"
+    if without(work, expected):
+        return "doubled"
     return "clean" if is_reached else "not reached"
 
 
@@ -83,6 +85,8 @@ def sentence(expect: Expectation, expected: list[object], lost: list[object], do
     known = set(map(_key, expected))
     again = [item for item in doubled if _key(item) in known and expect != "at_least_once"]
     new = [item for item in doubled if _key(item) not in known]
+    if lost and new:
+        return f"the outcome has changed: it has {listed(new)} in place of {listed(lost)}"
     parts = [
         (lost if expect != "at_most_once" else [], "lost"),
         (again, "done more than once"),

@@ -26,6 +26,7 @@ from strandline._explore.server import INSIDE, STACK
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from strandline._explore.rules import Rules
     from strandline._explore.run import Run
     from strandline._explore.schedule import Fault
 
@@ -160,21 +161,22 @@ class Launcher:
 
 
 class Instance:
-    """One process of the program, from its start to its end. Times are those of `time.time()`."""
+    """One process of the program, from its start to its end."""
 
-    def __init__(self, launcher: Launcher, run: Run, prefix: Path, fault: Fault | None, traces: bool) -> None:
-        """Start it, with a fault at a line; the names of its files begin with `prefix`."""
+    def __init__(
+        self, launcher: Launcher, run: Run, prefix: Path, fault: Fault | None, rules: Rules, since: int
+    ) -> None:
+        """Start it after the request `since`, with a fault at a line; the names of its files begin with `prefix`."""
         self._launcher = launcher
         self._events, self._output, self._stop = (prefix.with_suffix(end) for end in (".events", ".output", ".stop"))
-        self._work = prefix.with_suffix(".work")
+        self._work, self.held = prefix.with_suffix(".work"), prefix.with_suffix(".held")
         self._work.touch()
         self._events.touch()
         self._output.touch()
         self._read = 0
         self._reads_stopping = False
-        self.fault = fault
-        self.started = time.time()
-        self.stopped: float | None = None
+        self.fault, self.since = fault, since
+        self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
         launcher.send(
@@ -186,7 +188,9 @@ class Instance:
             schema_registry_url=run.schema_registry_url,
             work=str(self._work),
             fault=fault,
-            traces=traces,
+            held=str(self.held),
+            traces=rules.traces,
+            commits_soon=not rules.is_first,
         )
 
     @property
@@ -196,7 +200,7 @@ class Instance:
 
     @property
     def has_record(self) -> bool:
-        """Whether one of its functions is working on a record. For a command that is not known."""
+        """Whether it is working on a record. For a command that is not known."""
         return self._work.read_bytes() == b"1"
 
     def poll(self) -> list[dict[str, Any]]:
@@ -223,7 +227,7 @@ class Instance:
 
     def stop(self) -> None:
         """Request an orderly end."""
-        self.stopped = time.time()
+        self.is_stopped = True
         self._stop.touch()
         if self.gets_sigterm:
             self.signal(signal.SIGTERM)

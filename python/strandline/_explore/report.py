@@ -28,8 +28,9 @@ class Result:
     ----------
     schedule : str
         Its faults, as `schedule=` takes them.
-    verdict : {"clean", "lost", "doubled", "stuck", "not reached"}
-        "lost" if work is lost, even if other work is doubled. "not reached" if a fault's point did not occur.
+    verdict : {"clean", "lost", "doubled", "changed", "stuck", "not reached"}
+        "lost" if work is lost, even if other work is doubled. "changed" if an item is missing and a new one is there,
+        as with a wrong sum. "not reached" if a fault's point did not occur.
     lost, doubled : list
         The items that the outcome lacks, and those that it has too often.
     story : list of str
@@ -134,6 +135,18 @@ def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
     kind = schedule[-1].kind
     if result.verdict == "stuck":
         return "no work is known to be lost. If the stack ends inside the client, the fault may be the client's"
+    if is_loss and kind == "refuse":
+        return "look at the result of each delivery before the commit: flush also returns if a record was refused"
+    if is_loss and kind == "raise" and result.verdict == "lost":
+        return (
+            "after an exception, commit nothing that is not done. With auto-commit, close commits all that poll has "
+            'returned. If the program is meant to skip a record that fails, leave "raise" out of kinds='
+        )
+    if result.verdict == "changed":
+        return (
+            "a record has counted twice, or not at all: write the results and the offsets in one transaction, "
+            "or make the work idempotent and commit after it"
+        )
     if is_loss and any("commits" in step and step.endswith("in the background") for step in result.story):
         return (
             "commit an offset only after its work. With confluent-kafka set enable.auto.offset.store=false, and call "

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from strandline._explore.clients import INTERVAL
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
@@ -12,13 +14,13 @@ if TYPE_CHECKING:
     from strandline._explore.schedule import Point
     from strandline._explore.traffic import Input
 
-# In seconds: a little more than the default of `auto.commit.interval.ms` in all clients.
-DEFAULT_COMMIT_INTERVAL = 5.5
+# In seconds: a stall of this length lets each of the clients' timers fire several times.
+_QUIET = 5 * INTERVAL
 
 
 @dataclass(frozen=True)
 class Rules:
-    """How runs are supervised. The runs without faults provide the fields from `quiet` on."""
+    """How runs are supervised. The runs without faults provide the fields from `is_first` on."""
 
     timeout: float
     """After this many seconds without progress a run is stuck."""
@@ -27,22 +29,18 @@ class Rules:
     done: Callable[[Run], object] | None = None
     traces: bool = True
     seeded: frozenset[str] = frozenset()
-    """The topics with records. A run waits a while for the program to read all of them."""
-    linger: float = 0.0
-    """How much longer than needed the program is idle before it is stopped."""
-    quiet: float = 0.3
-    """How long the client's timers need for what they do in the background."""
-    commit_interval: float = 0.0
-    """How long the client's timer for commits needs at most."""
-    hides_timer: bool = False
-    """Whether `commit_interval` is a guess, because the program ends before a timer could commit."""
+    """The topics with records. A program that does not read one of them gets a warning."""
+    is_first: bool = True
+    """Whether nothing is known about the program. Its clients keep their own timers then."""
+    quiet: float = _QUIET
+    """After this long without progress, the program has done all that it can."""
     inputs: frozenset[Input] = frozenset()
     """The inputs of the groups that have the same id in each run."""
     topics: frozenset[str] = frozenset()
     """The topics that any group reads."""
     has_new_groups: bool = False
     pace: float = 0.0
-    """The longest pause before a Produce request."""
+    """The longest time that it rests before it goes on with its work, as when it fills a buffer."""
     is_never_idle: bool = False
     """Whether the program seems to work for ever, so that waiting for its end is of no use."""
     steady: frozenset[tuple[str, int]] = frozenset()
@@ -63,11 +61,11 @@ class Course:
     """The points after its last fault, with whole paths."""
     inputs: frozenset[Input] = frozenset()
     written: list[str] = field(default_factory=list)
+    read: frozenset[str] = frozenset()
     reaches_end: bool = False
     longest_pause: float = 0.0
-    until_commit: float = 0.0
-    """The time from the start to the first commit. Unlike a pause, it includes a whole interval of a commit timer."""
-    hides_timer: bool = False
+    lines: dict[str, set[tuple[str, int]]] = field(default_factory=dict)
+    """By the kind of event: the lines of each "function" that was called, each "line" that ran, and the "idle" ones."""
     pace: float = 0.0
     unread: frozenset[str] = frozenset()
     """The seeded topics that it has neither read nor written."""
@@ -78,23 +76,21 @@ class Course:
 
 
 def learned(rules: Rules, courses: Sequence[Course], steady: frozenset[tuple[str, int]]) -> Rules:
-    """Return the rules for the runs with faults, from the courses of those without."""
+    """Return the rules for the next runs, from the courses of those without faults."""
     inputs = frozenset().union(*(course.inputs for course in courses))
     groups = set.intersection(*({known.group_id for known in course.inputs} for course in courses))
-    hides_timer = 2 * sum(course.hides_timer for course in courses) > len(courses)
-    interval = 0.1 + 1.1 * min(course.until_commit for course in courses)
     return replace(
         rules,
         seeded=frozenset(),
-        quiet=max(rules.quiet, 0.1 + 1.25 * min(course.longest_pause for course in courses)),
-        commit_interval=max(interval, DEFAULT_COMMIT_INTERVAL * hides_timer),
-        hides_timer=hides_timer,
-        inputs=frozenset(known for known in inputs if known.group_id in groups),
+        is_first=False,
+        # A pause of the first run may be the interval of a timer that the other runs have shortened.
+        quiet=_QUIET + 1.25 * min((course.longest_pause for course in courses[1:]), default=0.0),
+        inputs=frozenset(known for known in inputs if known.group_id in groups and len(courses) > 1),
         topics=frozenset(known.topic for known in inputs),
         has_new_groups=any(known.group_id not in groups for known in inputs),
         steady=steady,
         reaches_end=all(course.reaches_end for course in courses),
-        pace=min(course.pace for course in courses),
+        pace=courses[0].pace,
         is_never_idle=all(course.is_cut for course in courses),
     )
 

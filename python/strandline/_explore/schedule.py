@@ -16,11 +16,11 @@ from __future__ import annotations
 import re
 from typing import Literal, NamedTuple, TypeAlias
 
-Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie"]
+Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse"]
 
 # In the order of the search: the first ones repeat most reliably.
-KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie")
-AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie")
+KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse")
+AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie", "raise")
 COMMITS = ("OffsetCommit", "TxnOffsetCommit")
 # The APIs whose requests are points.
 WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
@@ -99,6 +99,8 @@ def _fault(text: str) -> Fault:
         if found := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
             return Fault(kind, Line(found[1], int(found[2]), int(found[4]), found[3] == "@"))
         raise ValueError(f'the schedule has {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
+    if kind == "refuse" and not point.startswith("Produce#"):
+        raise ValueError(f'the schedule has {text!r}: refuse needs a Produce, as in "refuse:Produce#1"')
     if (found := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and found[1] in WRITES:
         return Fault(kind, Nth(found[1], int(found[2])))
     if (found := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and found[1] in COMMITS:
@@ -110,6 +112,6 @@ def _fault(text: str) -> Fault:
 
 
 def for_one_instance(pending: Schedule) -> Schedule:
-    """Return the first faults, up to the one that replaces the program's instance: all but a lost response do."""
+    """Return the first faults, up to the first that is not a lost response: the next instance gets the others."""
     last = next((at for at, fault in enumerate(pending) if fault.kind != "lose"), len(pending))
     return pending[: last + 1]

@@ -28,13 +28,14 @@ MOST_WITH_RECORD = 3
 class Points(NamedTuple):
     """The points that all runs without faults have in common.
 
-    `files` has the short name of each traced file, `steady` the lines that run equally often, and `varying` the names
-    of the lines and requests that are no points.
+    `files` has the short name of each traced file, `steady` the lines that run equally often, `working` those that
+    run with a record, by their short names, and `varying` the names of the lines and requests that are no points.
     """
 
     points: list[Point]
     files: dict[str, str]
     steady: frozenset[tuple[str, int]]
+    working: frozenset[tuple[str, int]]
     varying: list[str]
 
 
@@ -49,11 +50,11 @@ def short_names(paths: Collection[str]) -> dict[str, str]:
     return names
 
 
-def common(runs: Sequence[Sequence[Point]]) -> Points:
+def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = ()) -> Points:
     """Return the points of the runs without faults, whose lines have whole paths.
 
-    A line counts if it runs equally often in all of them, which leaves out idle polls. Of the other lines, the passes
-    with a record count.
+    A line counts if it runs equally often in all of them, and is not `idle`. Of the other lines, the passes with a
+    record count.
     """
     lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
     shared = set(runs[0]).intersection(*runs)
@@ -62,7 +63,7 @@ def common(runs: Sequence[Sequence[Point]]) -> Points:
     known = sorted(set(chain.from_iterable(last)))
     steady = frozenset(
         line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MOST_HITS
-    )
+    ).difference(idle)
     files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
     varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
     points: list[Point] = []
@@ -71,7 +72,7 @@ def common(runs: Sequence[Sequence[Point]]) -> Points:
             varying.append(str(point))
         elif point in shared or not (isinstance(point, Line) and point.has_record):
             points.append(point)
-    return Points(named(points, files, steady), files, steady, varying)
+    return Points(named(points, files, steady), files, steady, frozenset((files[a], b) for a, b in working), varying)
 
 
 def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
@@ -83,15 +84,18 @@ def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[
     ]
 
 
-def covers_work(points: Points, runs: Sequence[Sequence[Point]]) -> bool:
-    """Return whether a line that works on a record is a point, unlike one that only closes a client."""
-    lines = (point for run in runs for point in run if isinstance(point, Line) and point.has_record)
-    return any(point[:2] in points.steady for point in lines) or any(
-        isinstance(point, Line) and (point.has_record or point.number > 1) for point in points.points
-    )
+def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
+    """Return the names of lines that have never run, with ranges for those that follow each other."""
+    files, names = short_names({file for file, _ in lines}), []
+    for file, line in sorted(lines):
+        if (file, line - 1) not in lines:
+            names.append(f"{files[file]}:{line}")
+        elif (file, line + 1) not in lines:
+            names[-1] += f"-{line}"
+    return names
 
 
-def singles(points: Iterable[Point], kinds: Collection[Kind]) -> list[Fault]:
+def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collection[object] = ()) -> list[Fault]:
     """Return all faults at these points: each kind in turn at the first pass of each line and API, then the second."""
     passes: Counter[object] = Counter()
     rounds: dict[int, dict[Kind, list[Fault]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
@@ -99,17 +103,20 @@ def singles(points: Iterable[Point], kinds: Collection[Kind]) -> list[Fault]:
         source = point[:3] if isinstance(point, Commit) else point[:2] if isinstance(point, Line) else point.api
         passes[source] += 1
         for kind in kinds:
-            if (kind in AT_LINES) == isinstance(point, Line):
+            is_possible = {"raise": source in working, "refuse": source == "Produce"}.get(kind, True)
+            if is_possible and (kind in AT_LINES) == isinstance(point, Line):
                 rounds[passes[source]][kind].append(Fault(kind, point))
     return [fault for _, by_kind in sorted(rounds.items()) for fault in _in_turn(by_kind.values())]
 
 
-def pairs(firsts: Iterable[tuple[Schedule, Sequence[Point]]], kinds: Collection[Kind]) -> list[Schedule]:
+def pairs(
+    firsts: Iterable[tuple[Schedule, Sequence[Point]]], kinds: Collection[Kind], working: Collection[object] = ()
+) -> list[Schedule]:
     """Return each schedule with one more fault, at the points that its run had afterwards.
 
     The schedules take turns, so that a budget is spread over all of them.
     """
-    return _in_turn([[(*first, second) for second in singles(points, kinds)] for first, points in firsts])
+    return _in_turn([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
 
 
 def _in_turn(lists: Iterable[Sequence[T]]) -> list[T]:

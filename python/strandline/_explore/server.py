@@ -27,10 +27,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from strandline._explore.records import Work
+from strandline._explore import clients
 from strandline._explore.run import Run
 from strandline._explore.schedule import Fault, Line
 from strandline._explore.tracer import Tracer, emit, give_up
+from strandline._strandline import _commit_soon
 
 # Set in the server and its children.
 INSIDE = "STRANDLINE_EXPLORED"
@@ -65,6 +66,7 @@ def serve(setup_file: str) -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     setup = json.loads(Path(setup_file).read_text())
     sys.path[:] = setup["path"]
+    clients.install()
     for name, file in setup["modules"]:
         _import(name, file)
     program = pickle.loads(bytes.fromhex(setup["program"]))
@@ -202,13 +204,18 @@ def _be_instance(program: Any, order: dict[str, Any], traced: list[str], server:
             if not order["traces"]:
                 # The program ends its work by itself, so there is no need to follow it.
                 sys.settrace(None)
+                clients.Watch.tracer = None
         return os.path.exists(order["stop"])
 
     try:
         run = Run(order["bootstrap_servers"], Path(order["folder"]), order["schema_registry_url"], is_stopping)
         arguments = [run] if takes_run(program) else []
         fault = Fault(order["fault"][0], Line(*order["fault"][1])) if order["fault"] else None
-        Tracer(events, traced, fault, Work(os.open(order["work"], os.O_WRONLY)), order["traces"]).start()
+        clients.Watch.commits_soon, clients.Watch.held = order["commits_soon"], order["held"]
+        if order["commits_soon"]:
+            _commit_soon()
+        clients.Watch.tracer = Tracer(events, traced, fault, order)
+        clients.Watch.tracer.start()
     except Exception:
         give_up(events)
     try:

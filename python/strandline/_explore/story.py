@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from strandline._explore.schedule import COMMITS
-from strandline._explore.traffic import moment
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -13,7 +12,10 @@ if TYPE_CHECKING:
     from strandline.requests import Request
 
 _LONGEST = 16
+# The error of the fault "refuse", which no client retries.
+REFUSAL = "INVALID_RECORD"
 _FAULTS = {
+    "refused": "the broker refuses the request that {}",
     "held": "the broker does not get the request that {}",
     "response held": "the broker executes the request that {}, and has not responded yet",
     "response lost": "the broker executes the request that {}, and its response is lost",
@@ -23,7 +25,8 @@ _FAULTS = {
 class Step(NamedTuple):
     """Something that happened. A "fault" begins a story, and an "end" is its result: a restart."""
 
-    time: float
+    place: float
+    """Its place among the numbers of the broker's requests."""
     kind: Literal["poll", "request", "fault", "end"]
     text: str
 
@@ -32,7 +35,9 @@ def _action(row: Request, has_one_input: bool) -> str | None:
     partition = f"{row.topic}[{row.partition}]"
     if row.api == "Produce":
         records = f"{row.records} record{'' if row.records == 1 else 's'}"
-        return f"writes {records} to {partition}" + ("" if row.offset is None else f" at offset {row.offset}")
+        return f"writes {records} to {partition}" + (
+            "" if row.offset is None or row.error else f" at offset {row.offset}"
+        )
     if row.api in COMMITS:
         offset = f"offset {row.offset}" + ("" if has_one_input else f" of {partition}")
         return f"commits {offset}" if row.api == "OffsetCommit" else f"adds {offset} to its transaction"
@@ -43,36 +48,30 @@ def _action(row: Request, has_one_input: bool) -> str | None:
     return f"is {row.api}" if row.fault else None
 
 
-def of_requests(
-    rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool, halts: Sequence[float] = ()
-) -> list[Step]:
-    """Return the steps for the program's writes.
-
-    `stalls` are the times during which it was slow, and `halts` those of its faults at lines.
-    """
+def of_requests(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
+    """Return the steps for the program's writes. `stalls` are the places between which it was slow."""
     steps: list[Step] = []
     for row in rows:
-        action, time = _action(row, has_one_input), moment(row)
-        # The broker's times are whole milliseconds. A request in the millisecond of a halt was sent before it.
-        time = next((halt - 1e-6 for halt in halts if row.time / 1000 <= halt <= time), time)
+        action = _action(row, has_one_input)
         # A request that waits after a held one has had no effect.
         if action is None or not (row.done or row.fault):
             continue
         if row.fault:
-            steps.append(Step(time, "fault", _FAULTS.get(row.fault, "the program {}").format(action)))
+            text = _FAULTS.get("refused" if row.error == REFUSAL else row.fault, "the program {}")
+            steps.append(Step(row.number, "fault", text.format(action)))
             continue
-        is_stalled = any(start <= time <= end for start, end in stalls)
+        is_stalled = any(start <= row.number <= end for start, end in stalls)
         text = f"its client {action} in the background" if is_stalled else f"the program {action}"
         text += f", which fails with {row.error}" if row.error else ""
         # Some clients commit the same offset at each tick of their timer.
         if not steps or steps[-1].text != text or row.api != "OffsetCommit":
-            steps.append(Step(time, "request", text))
+            steps.append(Step(row.number, "request", text))
     return steps
 
 
 def story(steps: Iterable[Step]) -> list[str]:
     """Return the steps that explain a run."""
-    ordered = sorted(steps, key=lambda step: step.time)
+    ordered = sorted(steps, key=lambda step: step.place)
     marks = [at for at, step in enumerate(ordered) if step.kind in ("fault", "end")]
     if not marks:
         return []

@@ -1,16 +1,13 @@
 """In the program's process: stalls one task of asyncio, while the other tasks of its event loop go on.
 
-The stall begins before the line runs. At the line's `await` it would be too late, because the work is already passed to
-a thread or sent to a database by then. A stalled program is always killed, so the task never has to go on.
+The stall begins when the task next calls asyncio or a library's coroutine. At its `await` it would be too late, because
+the work is in a thread or a database by then. A stalled program is always killed, so the task never has to go on.
 """
 
 from __future__ import annotations
 
 import asyncio
 import dis
-import inspect
-import linecache
-import re
 import sys
 import threading
 from collections.abc import Coroutine
@@ -69,20 +66,6 @@ def awaiting(frame: FrameType) -> asyncio.Task[Any] | None:
         return asyncio.current_task() if awaits else None
     except RuntimeError:
         return None
-
-
-def awaited_file(frame: FrameType) -> str | None:
-    """Return the file of the coroutine function that the frame's line awaits, if the line names one."""
-    found = re.search(r"\bawait\s+([\w.]+)\(", linecache.getline(frame.f_code.co_filename, frame.f_lineno))
-    if found is None:
-        return None
-    first, *attributes = found[1].split(".")
-    callee = frame.f_locals.get(first, frame.f_globals.get(first))
-    for name in attributes:
-        # This runs no property of the program.
-        callee = inspect.getattr_static(callee, name, None)
-    callee = getattr(callee, "__func__", callee)
-    return callee.__code__.co_filename if inspect.isfunction(callee) and inspect.iscoroutinefunction(callee) else None
 
 
 def stall() -> None:

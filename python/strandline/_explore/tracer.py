@@ -5,33 +5,44 @@ It uses `sys.settrace`, so neither coverage nor a debugger sees the program's pr
 
 from __future__ import annotations
 
+import functools
+import inspect
+import itertools
 import json
 import os
 import signal
-import site
+import socket
+import struct
 import sys
 import sysconfig
 import threading
-import time
 import traceback
 from collections import Counter
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from strandline._explore import tasks
 from strandline._explore.schedule import Line
 from strandline._explore.search import MOST_HITS, MOST_WITH_RECORD
+from strandline._explore.traffic import EXPLORER
+from strandline._explore.work import Work, actor
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
-    from types import FrameType
+    from types import CodeType, FrameType
 
-    from strandline._explore.records import Work
     from strandline._explore.schedule import Fault
+
+_LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
+
+
+class InjectedError(Exception):
+    """The exception of the fault "raise"."""
 
 
 def emit(descriptor: int, event: str, **values: object) -> None:
     """Append an event to the file that the test reads. One write keeps the lines of several processes apart."""
-    os.write(descriptor, json.dumps({"event": event, "time": time.time(), **values}).encode() + b"\n")
+    os.write(descriptor, json.dumps({"event": event, **values}).encode() + b"\n")
 
 
 def give_up(descriptor: int) -> NoReturn:
@@ -40,31 +51,46 @@ def give_up(descriptor: int) -> NoReturn:
     os._exit(1)
 
 
-def _libraries() -> tuple[str, ...]:
-    """Return the folders of Python and of the installed packages."""
-    paths = sysconfig.get_paths()
-    folders = [paths["stdlib"], paths["purelib"], paths["platlib"], *site.getsitepackages(), site.getusersitepackages()]
-    folders.append(os.path.dirname(os.path.dirname(__file__)))
-    return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders)
-
-
 class Tracer:
     """Traces the files outside the installed packages, and the files and folders in `also`."""
 
-    def __init__(self, events: int, also: Sequence[str], fault: Fault | None, work: Work, reports: bool) -> None:
-        """Report to the file descriptor `events`. Without `reports`, only `work` gets the lines."""
-        self._events, self._work, self._reports = events, work, reports
-        self._with_record: Counter[tuple[str, int]] = Counter()
+    def __init__(self, events: int, also: Sequence[str], fault: Fault | None, order: dict[str, Any]) -> None:
+        """Report to the file descriptor `events`. If the order has no `traces`, only the work is followed."""
+        self._events, self._reports, self._servers = events, order["traces"], order["bootstrap_servers"]
+        self.work = Work(os.open(order["work"], os.O_WRONLY))
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
-        self._libraries = _libraries()
         self._fault = fault
         self._pid = os.getpid()
-        self._is_traced: dict[str, bool] = {}
-        self._hits: dict[tuple[str, int], int] = {}
-        self._records: set[str] = set()
-        # The task that stalls at its next line that awaits a library.
+        self._is_traced = functools.cache(self._selects)
+        self._functions: set[CodeType] = set()
+        self._hits: Counter[tuple[str, int, bool]] = Counter()
+        # After which poll each line has last run, and the lines that run after each empty poll.
+        self._rounds: dict[tuple[str, int], int] = {}
+        self._idle: set[tuple[str, int]] = set()
+        self._marks = itertools.count()
+        # The task that stalls when it next calls a library that can suspend it.
         self._slow_task: object = None
+
+    def polled(self, consumer: object, records: list[str]) -> None:
+        """Note the records that a poll returns."""
+        if os.getpid() != self._pid:
+            return
+        self.work.polled(consumer, bool(records))
+        if records and self._reports:
+            self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
+
+    def _mark(self, event: str, **values: object) -> None:
+        """Report an event, and give it a place in the broker's list by a request whose client id names it."""
+        if (number := next(self._marks)) > 10 * MOST_HITS and event == "poll":
+            return
+        host, _, port = self._servers.rpartition(":")
+        name = f"{EXPLORER} {self._pid} {number}".encode()
+        with socket.create_connection((host, int(port))) as broker:
+            # This is ApiVersions in version 0.
+            broker.sendall(struct.pack(">ihhih", 10 + len(name), 18, 0, 0, len(name)) + name)
+            broker.recv(1)
+        emit(self._events, event, mark=name.decode(), **values)
 
     def start(self) -> None:
         """Trace this thread and all new ones."""
@@ -74,75 +100,76 @@ class Tracer:
         sys.settrace(self._call)
 
     def _call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
-        file = frame.f_code.co_filename
-        is_traced = self._is_traced.get(file)
-        if is_traced is None:
-            is_traced = self._is_traced[file] = self._selects(file)
-        # A comprehension would count the line that contains it again, but only before Python 3.12.
-        return self._line if is_traced and not frame.f_code.co_name.endswith(("comp>", "<genexpr>")) else None
+        code = frame.f_code
+        is_traced = self._is_traced(file := code.co_filename)
+        if self._slow_task is not None and not is_traced and actor() is self._slow_task:
+            is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
+            if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+                self._slow_task = None
+                tasks.stall()
+        # A comprehension would count the line that contains it again, but only before Python 3.12. A process that the
+        # program forks has no points.
+        if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
+            return None
+        if self._reports and code not in self._functions:
+            self._functions.add(code)
+            lines = {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}
+            emit(self._events, "function", file=file, lines=sorted(lines))
+        self.work.enters()
+        return self._line
 
     def _selects(self, file: str) -> bool:
         if file.startswith("<"):
             return file in self._also_named
-        path = os.path.realpath(file)
-        is_named = any(path == other or path.startswith(os.path.join(other, "")) for other in self._also)
-        return is_named or not path.startswith(self._libraries)
+        path = Path(file).resolve()
+        is_library = {"site-packages", "dist-packages"} & {*path.parts} or any(map(path.is_relative_to, _LIBRARIES))
+        return not is_library or any(map(path.is_relative_to, self._also))
 
-    def _line(self, frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
-        # A process that the program forks has no points.
+    def _line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
         if os.getpid() != self._pid:
             return self._line
         try:
-            if event == "line":
+            if event == "line" and self._reports:
                 self._at_line(frame)
             elif event == "return":
-                self._work.leave(frame)
-            elif event == "exception":
-                self._work.raised(frame, argument[0])
+                self.work.leaves()
         except Exception as error:
             # The program's signal handlers and its recursion can raise an exception here too.
             files = (inner.f_code.co_filename for inner, _ in traceback.walk_tb(error.__traceback__))
-            if isinstance(error, RecursionError) or any(map(self._selects, files)):
+            if isinstance(error, RecursionError | InjectedError) or any(map(self._selects, files)):
                 raise
             give_up(self._events)
         return self._line
 
     def _at_line(self, frame: FrameType) -> None:
         file, line = key = frame.f_code.co_filename, frame.f_lineno
-        number = self._hits[key] = self._hits.get(key, 0) + 1
-        records = self._work.line(frame, number)
-        if not self._reports:
-            return
-        for record in records:
-            if record not in self._records and len(self._records) < 10 * MOST_HITS:
-                self._records.add(record)
-                emit(self._events, "poll", record=record)
-        passes = [(number, False)]
-        if self._work.has_record(frame):
-            self._with_record[key] += 1
-            passes.append((self._with_record[key], True))
-        for count, has_record in passes:
-            if count <= (MOST_WITH_RECORD if has_record else MOST_HITS):
-                emit(self._events, "line", file=file, line=line, number=count, has_record=has_record)
-        if (fault := self._fault) and isinstance(point := fault.point, Line):
-            is_file = file == point.file or file.endswith(f"/{point.file}")
-            if is_file and line == point.line and (point.number, point.has_record) in passes:
+        count, empty = self.work.rounds.get(who := actor(), (0, 0))
+        if empty > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
+            self._idle.add(key)
+            emit(self._events, "idle", file=file, line=line)
+        self._rounds[key] = count
+        passes = []
+        for has_record in {False, self.work.has_record(who)}:
+            number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
+            passes.append((line, number, has_record))
+            if number <= (MOST_WITH_RECORD if has_record else MOST_HITS):
+                emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
+        if (fault := self._fault) and isinstance(point := fault.point, Line):  # noqa: SIM102
+            if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
                 self._fault = None
                 self._apply(fault, frame)
-        if self._slow_task is not None and tasks.awaiting(frame) is self._slow_task:
-            # The program's own coroutine may never suspend, and then no other task could run here.
-            callee = tasks.awaited_file(frame)
-            if callee is None or not self._selects(callee):
-                self._slow_task = None
-                tasks.stall()
 
     def _apply(self, fault: Fault, frame: FrameType) -> None:
         task = tasks.awaiting(frame) if fault.kind == "stall" else None
-        emit(self._events, "fault", file=frame.f_code.co_filename, awaits=task is not None)
+        self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:
             # Blocking the thread would also stop the timers of a client in the same event loop.
             self._slow_task = task
         elif fault.kind == "stall":
             threading.Event().wait()
+        elif fault.kind == "raise":
+            # Python stops tracing this thread, so the returns of its functions are not seen.
+            self.work.ends(actor())
+            raise InjectedError("the explorer raises this, as a failed write would")
         else:
             os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

@@ -1,10 +1,13 @@
-"""What the broker's list of requests shows about a run: the program's inputs, outputs, points and progress."""
+"""What the broker's list of requests shows about a run: the program's inputs, outputs, points and progress.
+
+The numbers of that list are the only order in a run. The program's own events get a place in it by a request that marks
+them, so no two clocks are compared.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from itertools import dropwhile
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._explore.schedule import COMMITS, WRITES, Commit, Nth
 
@@ -14,7 +17,7 @@ if TYPE_CHECKING:
     from strandline._explore.schedule import Point
     from strandline.requests import Request
 
-# The `client.id` of the explorer's own requests.
+# The `client.id` of the explorer's own requests begins with this.
 EXPLORER = "strandline-explorer"
 _FETCHES = ("Fetch", "ShareFetch")
 
@@ -28,11 +31,6 @@ class Input(NamedTuple):
     is_queue: bool
 
 
-def moment(row: Request) -> float:
-    """Return when a request arrived, in seconds. The broker rounds down, which could put it before its cause."""
-    return (row.time + 0.9) / 1000
-
-
 class Traffic:
     """The requests of the program in one run."""
 
@@ -40,13 +38,16 @@ class Traffic:
         """Begin without requests."""
         # The number from which `add` needs the broker's list: earlier requests do not change any more.
         self.start = 0
+        self.last = -1
+        self.marks: dict[str, int] = {}
         self.groups: set[str] = set()
         self.has_transactions = False
         self.last_produce = -1
         self._requests: dict[int, list[Request]] = {}
-        # When each group was first and last named in a request.
-        self._used: dict[str, tuple[float, float]] = {}
-        self._fetches: list[Request] = []
+        self._open: list[Request] = []
+        # The first and the last request that has named each group.
+        self._used: dict[str, tuple[int, int]] = {}
+        self._fetches: list[int] = []
         self._fetched: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
         self._news: set[tuple[object, ...]] = set()
@@ -57,14 +58,16 @@ class Traffic:
         for row in rows:
             requests.setdefault(row.number, []).append(row)
         # A request of a killed instance is never done, so the broker's list is only read for a while after it.
-        last = max(requests, default=self.start - 1)
-        waiting = (number for number, parts in requests.items() if not parts[0].done and number > last - 200)
-        self.start = min(waiting, default=last + 1)
+        self.last = max(requests, default=self.last)
+        self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
+        self.start = min((row.number for row in self._open), default=self.last + 1)
         known = len(self._news)
         for number, parts in requests.items():
-            if parts[0].client_id != EXPLORER and self._requests.get(number) != parts:
+            if parts[0].client_id.startswith(EXPLORER):
+                self.marks[parts[0].client_id] = number
+            elif self._requests.get(number) != parts:
                 if number not in self._requests and parts[0].api in _FETCHES:
-                    self._fetches.append(parts[0])
+                    self._fetches.append(number)
                 self._requests[number] = parts
                 for row in parts:
                     self._note(row)
@@ -74,8 +77,8 @@ class Traffic:
         self.has_transactions |= row.transactional_id is not None
         if row.group_id is not None:
             self.groups.add(row.group_id)
-            first, last = self._used.get(row.group_id, (moment(row), 0.0))
-            self._used[row.group_id] = first, max(last, moment(row))
+            first, last = self._used.get(row.group_id, (row.number, 0))
+            self._used[row.group_id] = first, max(last, row.number)
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
                 self._fetched.add((row.topic, row.partition))
@@ -97,19 +100,17 @@ class Traffic:
             if topic == known.topic
         }
 
-    def current_inputs(self, usual: frozenset[Input], since: float, has_new_groups: bool) -> frozenset[Input]:
-        """Return the inputs, without those of groups that the instance that started at `since` has replaced.
+    def current_inputs(self, usual: frozenset[Input], since: int, has_new_groups: bool) -> frozenset[Input]:
+        """Return the inputs, without those of groups that the instance that started after `since` has replaced.
 
         `usual` are those of the groups that all runs without faults have. If these runs had no other groups, a usual
         id may still be one that changes slowly, such as the time.
         """
         inputs = usual | self.inputs()
         usual_groups = {known.group_id for known in usual}
-        new = {group for group, (first, _) in self._used.items() if first >= since} - usual_groups
+        new = {group for group, (first, _) in self._used.items() if first > since} - usual_groups
         taken = {known.topic for known in inputs if known.group_id in new}
-        kept = new | {
-            group for group in usual_groups if has_new_groups or self._used.get(group, (0.0, 0.0))[1] >= since
-        }
+        kept = new | {group for group in usual_groups if has_new_groups or self._used.get(group, (-1, -1))[1] > since}
         return frozenset(known for known in inputs if known.group_id in kept or known.topic not in taken)
 
     def topics(self) -> set[str]:
@@ -129,44 +130,23 @@ class Traffic:
         rows = (parts[0] for parts in self._requests.values())
         return [row for row in rows if row.fault == fault and (row.done or fault == "held")]
 
-    def first_fetch(self, since: float) -> float | None:
-        """Return when the program first fetched after this time."""
-        fetch = self._first_fetch(since)
-        return None if fetch is None else moment(fetch)
+    def has_in_flight(self, since: int) -> bool:
+        """Return whether the broker is at work on a later request. Fetches wait for records, and held ones for ever."""
+        held = {row.connection for row in self._open if row.fault or row.api in _FETCHES}
+        return any(row.number > since and row.connection not in held for row in self._open)
 
-    def _first_fetch(self, since: float) -> Request | None:
-        return next((row for row in self._fetches if moment(row) >= since), None)
+    def first_fetch(self, since: int = -1) -> int | None:
+        """Return the first fetch after this request."""
+        return next((number for number in self._fetches if number > since), None)
 
-    def events_after_fetch(self, since: float, events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Return the events of the instance that started at `since`, from its first fetch on.
-
-        A record can only come from a fetch, so all events from the first record on count, whatever their times are.
-        An earlier event is left out only if it precedes the whole millisecond in which the fetch arrived.
-        """
-        fetch = self._first_fetch(since)
-        earliest = 0.0 if fetch is None else fetch.time / 1000
-        return list(dropwhile(lambda event: event["event"] != "poll" and event["time"] < earliest, events))
-
-    def first_commit(self) -> float | None:
-        """Return when the program first committed an offset after a record, outside a transaction."""
-        return next((moment(row) for row in self.writes() if row.api == "OffsetCommit" and row.offset), None)
-
-    def commits_since(self, since: float) -> bool:
-        """Return whether the program has committed an offset after this time, outside a transaction."""
-        return any(row.api == "OffsetCommit" and row.offset and moment(row) > since for row in self.writes())
-
-    def points(self, since: float, until: float) -> list[tuple[float, Point]]:
-        """Return the requests of the instance that ran between these times as points, each with its time.
-
-        Only requests after its first fetch are points. The broker's numbers give that order, because requests in the
-        same millisecond have the same time.
-        """
-        fetch = self._first_fetch(since)
+    def points(self, since: int, until: float, after: float = -1) -> list[Point]:
+        """Return the requests of the instance between `since` and `until` that follow its first fetch and `after`."""
+        after = max(after, self.first_fetch(since) or -1)
         counts: Counter[str] = Counter()
         points: dict[Point, Request] = {}
         for parts in self._requests.values():
             api = parts[0].api
-            if api not in WRITES or not since <= moment(parts[0]) < until:
+            if api not in WRITES or not since < parts[0].number <= until:
                 continue
             counts[api] += 1
             if api not in COMMITS:
@@ -179,4 +159,4 @@ class Traffic:
             )
             if new := next((commit for commit in commits if commit not in points), None):
                 points[new] = parts[0]
-        return [(moment(row), point) for point, row in points.items() if fetch is None or row.number > fetch.number]
+        return [point for point, row in points.items() if row.number > after]

@@ -30,7 +30,8 @@ def database(run: Run) -> sqlite3.Connection:
     """Open a database in which each statement is a transaction."""
     db = sqlite3.connect(run.folder / "shop.db", isolation_level=None, timeout=60)
     db.executescript(
-        "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS bills (name); CREATE TABLE IF NOT EXISTS seen (name)"
+        "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS bills (name); CREATE TABLE IF NOT EXISTS seen (name);"
+        "CREATE TABLE IF NOT EXISTS totals AS SELECT 0 AS orders, -1 AS last"
     )
     return db
 
@@ -38,3 +39,8 @@ def database(run: Run) -> sqlite3.Connection:
 def bills(run: Run) -> list[str]:
     with closing(database(run)) as db:
         return [name for (name,) in db.execute("SELECT name FROM bills")]
+
+
+def total(run: Run) -> list[str]:
+    with closing(database(run)) as db:
+        return [f"a total of {orders}" for (orders,) in db.execute("SELECT orders FROM totals")]

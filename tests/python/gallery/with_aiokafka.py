@@ -20,6 +20,20 @@ async def auto_commit_in_asyncio(run: Run, mended: bool) -> None:
                     await consumer.commit()
 
 
+async def swallowed_error(run: Run, mended: bool) -> None:
+    """An exception is only printed, and the commit that follows skips its record."""
+    config = run.consumer_config("aiokafka")
+    async with AIOKafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config) as consumer:
+        async for message in consumer:
+            try:
+                save(run, message.value)
+            except Exception as error:
+                print(error)
+                if mended:
+                    raise
+            await consumer.commit()
+
+
 async def send_without_wait(run: Run, mended: bool) -> None:
     """`await send()` returns when the record is queued, not when it is written."""
     config = run.consumer_config("aiokafka")

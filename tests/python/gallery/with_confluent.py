@@ -5,8 +5,9 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from shop import database, save
 from strandline.explore import Run
@@ -19,6 +20,15 @@ def producer_of(config: dict[str, object]) -> Producer:
     # Otherwise the first record waits a second for the metadata of its topic.
     producer.list_topics("invoices")
     return producer
+
+
+def deliver(producer: Producer, order: bytes) -> None:
+    """Write an invoice, and raise an exception unless the broker has it. `flush` alone does not tell."""
+    errors = []
+    producer.produce("invoices", order, on_delivery=lambda error, _: errors.append(error))
+    producer.flush()
+    if errors != [None]:
+        raise KafkaException(*errors)
 
 
 def auto_commit(run: Run, mended: bool) -> None:
@@ -53,12 +63,43 @@ def commit_before_flush(run: Run, mended: bool) -> None:
     consumer.subscribe(["orders"])
     while not run.stopping:
         if message := consumer.poll(0.05):
-            producer.produce("invoices", message.value())
             if mended:
-                producer.flush()
+                deliver(producer, message.value())
+            else:
+                producer.produce("invoices", message.value())
             consumer.commit(message, asynchronous=False)
     producer.flush()
     consumer.close()
+
+
+def unchecked_delivery(run: Run, mended: bool) -> None:
+    """`flush` also returns if the broker has refused a record."""
+    consumer, producer = Consumer({**run.config, **MANUAL}), producer_of(run.producer_config("librdkafka"))
+    consumer.subscribe(["orders"])
+    while not run.stopping:
+        if message := consumer.poll(0.05):
+            if mended:
+                deliver(producer, message.value())
+            else:
+                producer.produce("invoices", message.value())
+                producer.flush()
+            consumer.commit(message, asynchronous=False)
+    consumer.close()
+
+
+def auto_commit_left_on(mended: bool) -> None:
+    """The program commits after its work, but nobody has turned auto-commit off. It has its own config and timers."""
+    config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "auto.offset.reset": "earliest"}
+    consumer = Consumer({**config, "group.id": "billing", "enable.auto.commit": not mended})
+    consumer.subscribe(["orders"])
+    try:
+        while True:
+            if (message := consumer.poll(1.0)) is None:
+                continue
+            Path(os.environ["STRANDLINE_RUN_FOLDER"], message.value().decode()).touch()
+            consumer.commit(message, asynchronous=False)
+    finally:
+        consumer.close()
 
 
 def thread_pool(run: Run, mended: bool) -> None:
@@ -147,9 +188,10 @@ def command(mended: bool) -> None:
     consumer.subscribe(["orders"])
     while not stopping.is_set():
         if message := consumer.poll(0.05):
-            producer.produce("invoices", message.value())
             if mended:
-                producer.flush()
+                deliver(producer, message.value())
+            else:
+                producer.produce("invoices", message.value())
             consumer.commit(message, asynchronous=False)
     producer.flush()
     consumer.close()

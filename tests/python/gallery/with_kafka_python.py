@@ -33,3 +33,17 @@ def plain_insert(run: Run, mended: bool) -> None:
             db.execute(insert, [messages[0].value.decode()])
             consumer.commit()
     consumer.close()
+
+
+def close_after_error(run: Run, mended: bool) -> None:
+    """With auto-commit, `close` commits the record whose work has raised an exception."""
+    consumer = KafkaConsumer(
+        "orders", group_id="billing", enable_auto_commit=not mended, **run.consumer_config("kafka-python")
+    )
+    try:
+        for message in consumer:
+            save(run, message.value)
+            if mended:
+                consumer.commit()
+    finally:
+        consumer.close()

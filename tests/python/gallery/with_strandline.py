@@ -1,7 +1,7 @@
 """Programs of the gallery that use Strandline's client, and programs that rely on its own guarantees."""
 
 import strandline as sl
-from shop import save
+from shop import database, save
 from strandline.explore import Run
 
 
@@ -29,6 +29,18 @@ def accept_before_work(run: Run, mended: bool) -> None:
                 save(run, job.value)
                 if mended:
                     job.accept()
+
+
+def running_total(run: Run, mended: bool) -> None:
+    """A sum counts a record again after a restart, unless its offset is stored with it."""
+    config, db = run.consumer_config("strandline"), database(run)
+    with sl.Consumer(group_id="billing", enable_auto_commit=False, **config) as consumer:
+        consumer.subscribe(["orders"])
+        while not run.stopping:
+            for message in consumer.poll(timeout=0.05):
+                count = "UPDATE totals SET orders = orders + 1, last = ?1" + (" WHERE last < ?1" if mended else "")
+                db.execute(count, [message.offset])
+                consumer.commit(message)
 
 
 def process(run: Run) -> None:

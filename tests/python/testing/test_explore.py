@@ -49,11 +49,12 @@ def test_a_schedule_repeats_one_story() -> None:
 
 
 def test_a_correct_program_passes_and_the_report_says_what_was_not_tried() -> None:
-    report = explore(copies, max_runs=6, **PATIENT)
+    report = explore(copies, max_runs=8, **PATIENT)
     report.check()
-    assert len({result.schedule.partition(":")[0] for result in report.results}) == 6
+    assert len({result.schedule.partition(":")[0] for result in report.results}) == 8
     assert {result.verdict for result in report.results} <= {"clean", "doubled"}
-    assert re.search(r"not tried: \d+ of \d+ single faults, because max_runs is 6\nnot tried: pairs", str(report))
+    assert re.search(r"not tried: \d+ of \d+ single faults, because max_runs is 8\nnot tried: pairs", str(report))
+    assert report.not_tried[-1].startswith("what no exploration tries")
 
 
 def gives_up(run: Run) -> None:
@@ -106,7 +107,7 @@ def test_a_program_that_commits_nothing_needs_done() -> None:
         explore(commits_nothing, timeout=3, **options)
     resets: list[Run] = []
     report = explore(commits_nothing, done=lambda run: len(shop.saved(run)) == 3, reset=resets.append, **options)
-    assert ([result.verdict for result in report.results], len(resets)) == (["clean", "clean"], 5)
+    assert ([result.verdict for result in report.results], len(resets)) == (["clean", "clean"], 7)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """The explorer finds the mistake of each program in `gallery`, and accuses none that is mended.
 
-`make test` runs a part. STRANDLINE_TIMES sets how often each faulty program is explored in `make soak`.
+`make test` explores half of them and their twins, each with one kind of fault. STRANDLINE_TIMES sets how often each
+program is explored with all faults in `make soak`.
 """
 
 import sys
@@ -32,27 +33,34 @@ class Mistake(NamedTuple):
 GALLERY = {
     mistake.function.__name__: mistake
     for mistake in [
-        Mistake(with_confluent.auto_commit, "exactly_once", shop.saved, "lost", "stall"),
-        Mistake(with_confluent.commit_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
-        Mistake(with_confluent.commit_before_flush, "at_least_once", None, "lost", "hold kill kill-after"),
-        Mistake(with_confluent.thread_pool, "at_least_once", shop.saved, "lost", "stall"),
+        Mistake(with_confluent.auto_commit, "exactly_once", shop.saved, "lost", "stall raise"),
+        Mistake(with_confluent.commit_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after raise"),
+        Mistake(with_confluent.commit_before_flush, "at_least_once", None, "lost", "hold kill kill-after raise refuse"),
+        Mistake(with_confluent.thread_pool, "at_least_once", shop.saved, "lost", "stall raise"),
         Mistake(with_confluent.no_idempotence, "at_most_once", None, "doubled", "lose"),
         Mistake(
             with_confluent.commit_outside_transaction,
             "exactly_once",
             None,
             "doubled",
-            "hold stall kill kill-after zombie",
+            "hold stall kill kill-after zombie raise",
         ),
-        Mistake(with_confluent.seen_before_work, "exactly_once", shop.bills, "lost", "stall kill"),
+        Mistake(with_confluent.seen_before_work, "exactly_once", shop.bills, "lost", "stall kill raise"),
         Mistake(with_confluent.check_then_write, "exactly_once", shop.bills, "doubled", "zombie"),
-        Mistake(with_confluent.command, "at_least_once", None, "lost", "hold kill-after"),
-        Mistake(with_aiokafka.auto_commit_in_asyncio, "at_least_once", shop.saved, "lost", "stall"),
-        Mistake(with_aiokafka.send_without_wait, "at_least_once", None, "lost", "hold kill kill-after"),
-        Mistake(with_kafka_python.commit_inside_batch, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
-        Mistake(with_kafka_python.plain_insert, "exactly_once", shop.bills, "doubled", "hold stall kill zombie"),
-        Mistake(with_strandline.buffered_writes, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
-        Mistake(with_strandline.accept_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after"),
+        Mistake(with_confluent.command, "at_least_once", None, "lost", "hold kill-after refuse"),
+        Mistake(with_aiokafka.auto_commit_in_asyncio, "at_least_once", shop.saved, "lost", "stall raise"),
+        Mistake(with_aiokafka.send_without_wait, "at_least_once", None, "lost", "hold kill kill-after raise refuse"),
+        Mistake(
+            with_kafka_python.commit_inside_batch, "at_least_once", shop.saved, "lost", "stall kill kill-after raise"
+        ),
+        Mistake(with_kafka_python.plain_insert, "exactly_once", shop.bills, "doubled", "hold stall kill zombie raise"),
+        Mistake(with_strandline.buffered_writes, "at_least_once", shop.saved, "lost", "stall kill kill-after raise"),
+        Mistake(with_strandline.accept_before_work, "at_least_once", shop.saved, "lost", "stall kill kill-after raise"),
+        Mistake(with_confluent.unchecked_delivery, "at_least_once", None, "lost", "refuse"),
+        Mistake(with_confluent.auto_commit_left_on, "at_least_once", shop.saved, "lost", "stall raise"),
+        Mistake(with_kafka_python.close_after_error, "at_least_once", shop.saved, "lost", "raise"),
+        Mistake(with_aiokafka.swallowed_error, "at_least_once", shop.saved, "lost", "raise"),
+        Mistake(with_strandline.running_total, "exactly_once", shop.total, "changed", "stall hold kill zombie raise"),
     ]
 }
 
@@ -78,7 +86,6 @@ def check_cleared(report: Report) -> None:
     assert sum(result.verdict != "not reached" for result in report.results) > len(report.results) / 2, report
 
 
-# With `test_explore.py`, each kind of fault.
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
@@ -86,10 +93,17 @@ def check_cleared(report: Report) -> None:
         ("no_idempotence", "lose"),
         ("buffered_writes", "kill"),
         ("check_then_write", "zombie"),
+        ("commit_before_flush", "hold"),
+        ("commit_before_work", "kill-after"),
+        ("unchecked_delivery", "refuse"),
+        ("auto_commit_left_on", "stall"),
+        ("close_after_error", "raise"),
+        ("running_total", "hold"),
     ],
 )
-def test_a_fault_shows_a_mistake(name: str, kind: str) -> None:
-    check_found(name, explored(name, False, kinds=[kind], timeout=60))
+def test_a_fault_shows_a_mistake_and_clears_its_twin(name: str, kind: str) -> None:
+    check_found(name, explored(name, False, kinds=[kind], repeats=1, timeout=60))
+    check_cleared(explored(name, True, kinds=[kind], max_runs=4, timeout=60))
 
 
 @pytest.mark.long
@@ -104,9 +118,10 @@ def test_a_faulty_program_is_found_each_time(name: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("name", GALLERY)
 def test_a_mended_program_is_not_accused(name: str) -> None:
-    report = explored(name, True)
-    print(report)
-    check_cleared(report)
+    for _ in range(TIMES):
+        report = explored(name, True)
+        print(report)
+        check_cleared(report)
 
 
 OWN = {

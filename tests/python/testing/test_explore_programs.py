@@ -57,33 +57,6 @@ def test_a_task_stalls_before_its_work_if_it_can_be_suspended(save: object, line
     assert (result.verdict, result.lost) == (verdict, ["order 0"] if verdict == "lost" else [])
 
 
-def has_its_own_interval(run: Run) -> None:
-    consumer = Consumer({**run.config, "group.id": "billing", "auto.commit.interval.ms": 2000})
-    # In runs without faults the timer is then due soon after the records, so that no pause shows its interval.
-    if not (run.folder.parent.parent / "is fast").exists():
-        consumer.poll(1.5)
-    consumer.subscribe(["orders"])
-    while not run.stopping:
-        if message := consumer.poll(0.05):
-            shop.save(run, message.value())  # waits for the timer
-    consumer.close()
-
-
-@pytest.mark.long
-def test_a_stall_lasts_a_whole_interval_of_the_commit_timer() -> None:
-    runs = []
-
-    def reset(run: Run) -> None:
-        runs.append(run)
-        if len(runs) > 3:
-            (run.folder.parent.parent / "is fast").touch()
-
-    report = explore(
-        has_its_own_interval, schedule=at("stall", "waits for the timer"), reset=reset, workers=3, **OPTIONS
-    )
-    assert report.results[0].lost == ["order 0"]
-
-
 def locks(run: Run, for_life: bool) -> None:
     with (run.folder / "lock").open("w") as lock, closing(sqlite3.connect(run.folder / "shop.db", timeout=0.1)) as db:
         if for_life:
@@ -167,12 +140,20 @@ def short_job(run: Run, interval: int) -> None:
     consumer.close()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("interval", "lost"), [(5000, ["order 0"]), (60_000, [])])
-def test_a_stall_outlasts_the_default_timer_of_a_short_job(interval: int, lost: list[str]) -> None:
-    report = explore(partial(short_job, interval=interval), schedule=at("stall", "is short"), **OPTIONS)
-    assert report.results[0].lost == lost
-    assert any("may be too short" in text for text in report.warnings) == (not lost)
+def short_job_of_our_client(run: Run, interval: int) -> None:
+    config = {**run.consumer_config("strandline"), "auto_commit_interval_ms": interval}
+    with sl.Consumer(config.pop("bootstrap_servers"), "orders", group_id="billing", **config) as consumer:
+        orders = [next(consumer).value for _ in range(3)]
+        # This client commits only while it polls.
+        assert not consumer.poll(timeout=0.5)
+        for order in orders:
+            shop.save(run, order)  # is short too
+
+
+@pytest.mark.parametrize(("job", "line"), [(short_job, "is short"), (short_job_of_our_client, "is short too")])
+def test_a_long_interval_of_auto_commit_hides_no_loss(job, line: str) -> None:
+    report = explore(partial(job, interval=600_000), schedule=at("stall", line), **OPTIONS)
+    assert report.results[0].lost[:1] == ["order 0"], report
 
 
 def batches(run: Run) -> None:
@@ -208,9 +189,9 @@ def reads_refunds_late(run: Run, pause: float) -> None:
 
 
 @pytest.mark.long
-def test_a_late_input_is_awaited() -> None:
+def test_a_late_input_is_awaited_with_done() -> None:
     options = {**OPTIONS, "seed": with_refunds, "schedule": "kill-after:OffsetCommit:refunds[0]@1"}
-    report = explore(partial(reads_refunds_late, pause=1.5), **options)
+    report = explore(partial(reads_refunds_late, pause=1.5), done=lambda run: len(shop.saved(run)) == 4, **options)
     assert (report.results[0].verdict, report.warnings) == ("clean", [])
 
 
@@ -260,7 +241,7 @@ def test_offsets_that_stay_behind_do_not_make_a_program_stuck(has_new_group: boo
 
 def breaks_the_tracer(run: Run) -> None:
     if shop.saved(run):
-        sys.modules["strandline._explore.records"]._record = None
+        sys.modules["strandline._explore.tracer"].MOST_WITH_RECORD = None
     skips_duplicates(run, True)
 
 
@@ -275,12 +256,11 @@ def ignores_the_flush(run: Run) -> None:
     while not run.stopping:
         if message := consumer.poll(0.05):
             producer.produce("invoices", message.value())
-            producer.flush(2)
+            producer.flush(600)
             consumer.commit(message, asynchronous=False)
     consumer.close()
 
 
-@pytest.mark.long
 def test_a_commit_after_a_flush_that_has_timed_out_is_found() -> None:
     report = explore(ignores_the_flush, **{**OPTIONS, "outcome": None, "schedule": "hold:Produce#1"})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
@@ -321,3 +301,67 @@ def test_a_loss_does_not_wait_for_a_run_that_is_stuck() -> None:
     # An exploration that waited for this timeout would outlast the timeout of the test.
     report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 3600})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
+
+
+def saves_outside(run: Run, folder: Path) -> None:
+    commits_first(Run(run.bootstrap_servers, folder))
+
+
+@pytest.mark.parametrize("resets", [False, True])
+def test_work_of_an_earlier_run_gets_a_warning_and_the_test_s_functions_get_its_thread(
+    tmp_path: Path, resets: bool
+) -> None:
+    # A connection of SQLite refuses another thread.
+    with closing(sqlite3.connect(":memory:")) as db:
+
+        def outcome(_: Run) -> list[str]:
+            return [db.execute("SELECT ?", [path.name]).fetchone()[0] for path in tmp_path.iterdir()]
+
+        def reset(_: Run) -> None:
+            for name in outcome(_):
+                (tmp_path / name).unlink()
+
+        options = {**OPTIONS, "outcome": outcome, "reset": reset if resets else None}
+        report = explore(
+            partial(saves_outside, folder=tmp_path), schedule="kill-after:OffsetCommit:orders[0]@1", **options
+        )
+    assert len(report.findings) == resets
+    assert any("before the program has started" in text for text in report.warnings) != resets
+
+
+def flushes_late(run: Run) -> None:
+    consumer, buffer, due = subscribed(run, {"auto.commit.interval.ms": 3000}), [], None
+    while True:
+        if message := consumer.poll(0.05):
+            buffer.append(message.value())
+            due = due or time.monotonic() + 1.5
+        while buffer and time.monotonic() > due:
+            shop.save(run, buffer.pop())  # is late
+
+
+@pytest.mark.long
+def test_short_timers_do_not_cut_off_work_that_waits_in_a_buffer() -> None:
+    report = explore(flushes_late, schedule=at("kill", "is late"), **OPTIONS)
+    assert len(report.results[0].lost) == 3, report
+
+
+def by_customer(run: Run, order: list[int]) -> None:
+    with sl.connect(run.bootstrap_servers) as client, client.producer() as producer:
+        messages = sorted(
+            client.consumer("orders", auto_offset_reset="earliest", stop_at_end=True), key=lambda m: m.value
+        )
+        for index in order:
+            producer.send("invoices", messages[index].value, key="ada")
+
+
+@pytest.mark.parametrize(
+    ("key", "partitions", "differences"), [(None, (0, 1), 0), (None, (0, 0), 2), ("ada", (0, 0, 1), 2)]
+)
+def test_a_replay_compares_only_an_order_that_the_input_gives(
+    key: str | None, partitions: tuple[int, ...], differences: int
+) -> None:
+    with sl.Cluster() as cluster, cluster.producer() as producer:
+        cluster.create_topic("orders", partitions=2)
+        for number, partition in enumerate(partitions):
+            producer.send("orders", str(number), key=key if number < 2 else "bob", partition=partition).result()
+        assert len(replay(cluster, *(partial(by_customer, order=order) for order in ([0, 1], [1, 0])))) == differences

@@ -35,7 +35,7 @@ def test_a_schedule_is_read_from_its_name() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "crash:a.py:1#1", "kill:Produce#1", "hold:a.py:1#1", "hold:Fetch#1", "kill:a:1#0"]
+    "text", ["", "crash:a.py:1#1", "kill:Produce#1", "hold:a.py:1#1", "hold:Fetch#1", "kill:a:1#0", "refuse:EndTxn#1"]
 )
 def test_a_wrong_schedule_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="the schedule has"):
@@ -61,7 +61,8 @@ def test_all_faults_of_the_first_record_come_before_the_second() -> None:
         "stall:a:2#1",
         "stall:a:1#2",
     ]
-    assert len(search.singles(points, KINDS)) == 12
+    assert len(search.singles(points, KINDS)) == 13
+    assert [str(fault) for fault in search.singles(points, ["raise"], {("a", 2)})] == ["raise:a:2#1"]
 
 
 def test_first_faults_take_turns_in_pairs() -> None:
@@ -101,6 +102,17 @@ def test_stuck_is_not_lost_and_an_unreached_point_is_not_clean() -> None:
     assert judge.verdict_of([], ["a"], is_stuck=False, is_reached=False) == "doubled"
 
 
+@pytest.mark.parametrize(
+    ("work", "verdict"), [([1], "lost"), ([1, 1], "lost"), ([1, 3], "changed"), ([1, 2, 3], "doubled")]
+)
+def test_an_item_in_place_of_another_is_a_change(work: list[object], verdict: str) -> None:
+    assert judge.verdict_of([1, 2], work, is_stuck=False, is_reached=True) == verdict
+
+
+def test_lines_that_never_ran_are_named_in_ranges() -> None:
+    assert search.unreached({("/a/b.py", line) for line in (3, 4, 5, 9)}) == ["b.py:3-5", "b.py:9"]
+
+
 def test_idle_fetches_and_repeated_commits_are_no_progress() -> None:
     traffic = Traffic()
     assert traffic.add([row(0, "Fetch", records=3, partition=1), row(1, "OffsetCommit", group_id="g", offset=1)])
@@ -112,7 +124,7 @@ def test_idle_fetches_and_repeated_commits_are_no_progress() -> None:
     assert traffic.add([row(4, "Fetch", records=1), row(5, "Produce", topic="invoices")])
     assert traffic.inputs() == {Input("g", "orders", 0, False), Input("g", "orders", 1, False)}
     assert traffic.written() == ["invoices"]
-    assert [point for _, point in traffic.points(0, 9)] == [Commit("OffsetCommit", "orders", 0, 1), Nth("Produce", 1)]
+    assert traffic.points(-1, 9) == [Commit("OffsetCommit", "orders", 0, 1), Nth("Produce", 1)]
 
 
 def test_a_story_goes_from_the_last_poll_to_the_restart() -> None:
@@ -144,12 +156,13 @@ def test_an_optional_parameter_gets_the_run_only_if_it_names_it() -> None:
     assert not any(map(takes_run, [lambda: 0, lambda argv=None: 0, partial(lambda x: 0, 1), Command()]))
 
 
-def test_the_first_commit_is_the_first_after_a_record() -> None:
+def test_a_request_is_in_flight_unless_it_waits_for_records_or_is_held() -> None:
     traffic = Traffic()
-    traffic.add([row(1, "OffsetCommit", offset=0), row(2, "Produce", offset=4)])
-    assert traffic.first_commit() is None
-    traffic.add([row(5, "OffsetCommit", offset=1), row(9, "OffsetCommit", offset=2)])
-    assert traffic.first_commit() == pytest.approx(5, abs=0.01)
+    held = [row(1, "Produce", done=False, fault="held", connection=1), row(2, "Produce", done=False, connection=1)]
+    traffic.add([row(0, "Fetch", done=False), *held])
+    assert not traffic.has_in_flight(-1)
+    traffic.add([row(3, "JoinGroup", done=False, connection=2)])
+    assert (traffic.has_in_flight(2), traffic.has_in_flight(3)) == (True, False)
 
 
 @pytest.mark.parametrize("topics", [["invoice"], ["invoices", "refund"], ["orders"], []])
@@ -170,6 +183,8 @@ def test_only_records_without_an_order_are_paired() -> None:
 
     assert comparison.pairs(records(b"ab"), records(b"ba"), ["at.ms"]) == {}
     assert comparison.pairs(records(b"ba", b"ac"), records(b"abd"), ["value.at.ms"]) == {0: 1, 1: 0}
+    assert comparison.pairs(records(b"ab"), records(b"ba"), [], ordered={None}) == {}
+    assert comparison.pairs(records(b"ab"), records(b"ba"), [], ordered={b"k"}) == {0: 1, 1: 0}
     assert comparison.pairs(records(b"b", b"a"), records(b"ab"), []) == {0: 1}
 
 
@@ -204,14 +219,9 @@ def test_a_line_of_idle_polls_is_a_point_while_it_has_a_record() -> None:
     runs = [[Line("/a.py", 1, idle), Line("/a.py", 1, 1, True), Line("/a.py", 2, 1)] for idle in (4, 5)]
     points = search.common(runs)
     assert (list(map(str, points.points)), points.varying) == (["a.py:1@1", "a.py:2#1"], [])
-    assert search.covers_work(points, runs)
-    runs = [run[::2] for run in runs]
-    assert not search.covers_work(search.common(runs), runs)
-
-
-def test_a_request_in_the_millisecond_of_a_kill_comes_before_it() -> None:
-    commits = of_requests([row(1, "OffsetCommit", offset=1)], [], True, [1.0005])
-    assert story([Step(1.0005, "fault", "killed"), *commits]) == ["the program commits offset 1", "killed"]
+    assert points.working == {("a.py", 1)}
+    assert not search.common([run[::2] for run in runs]).working
+    assert search.common(runs[:1], idle={("/a.py", 1)}).points == points.points
 
 
 def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
@@ -223,22 +233,7 @@ def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
     assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"fixed", "second"}
 
 
-@pytest.mark.parametrize("time", [0.9, 1.0, 1.0005, 1.1])
-def test_the_lines_after_a_record_follow_the_first_fetch_whatever_their_time_is(time: float) -> None:
-    traffic = Traffic()
-    traffic.add([row(1, "Fetch", records=1)])
-    work = [{"event": "poll", "time": time}, {"event": "line", "time": time}]
-    assert traffic.events_after_fetch(0, [{"event": "line", "time": 0.5}, *work]) == work
-
-
-def test_a_line_in_the_millisecond_of_the_first_fetch_may_be_its_effect() -> None:
-    traffic = Traffic()
-    traffic.add([row(1, "Fetch", records=1)])
-    lines = [{"event": "line", "time": time} for time in (0.9999, 1.0001, 1.1)]
-    assert traffic.events_after_fetch(0, lines) == lines[1:]
-
-
 def test_the_requests_in_the_millisecond_of_the_first_fetch_keep_their_order() -> None:
     traffic = Traffic()
     traffic.add([row(number, api, time=1000) for number, api in enumerate(["Produce", "Fetch", "Produce"])])
-    assert [point for _, point in traffic.points(0, 9)] == [Nth("Produce", 2)]
+    assert traffic.points(-1, 9) == [Nth("Produce", 2)]

@@ -1,0 +1,151 @@
+"""In the program's process: wraps the polls of the Python clients, so that the explorer learns what they return.
+
+In a run with faults each consumer's timer for commits is short. A stall of a few intervals then stands for a stall of
+any length. For the same reason `flush(timeout)` of confluent-kafka times out at once while a Produce is held.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import ContextVar
+from importlib.machinery import ModuleSpec, PathFinder
+from typing import TYPE_CHECKING, Any
+
+from strandline import _strandline
+
+if TYPE_CHECKING:
+    from strandline._explore.tracer import Tracer
+
+# In seconds: the interval of the clients' timers.
+INTERVAL = 0.05
+# The iterator of kafka-python calls its `poll`, and only the outer call counts.
+_IS_POLLING = ContextVar("is_polling", default=False)
+
+
+class Watch:
+    """What an instance sets for the wrappers, which its fork server has installed."""
+
+    tracer: Tracer | None = None
+    commits_soon = False
+    held = ""
+    """The file that exists while the broker holds a Produce."""
+
+
+def _names(value: Any) -> list[str]:
+    """Return the partition and the offset of each record in the result of a poll."""
+    if isinstance(value, Mapping | list):
+        return [name for item in (value.values() if isinstance(value, Mapping) else value) for name in _names(item)]
+    parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
+    topic, partition, offset, error = (part() if callable(part) else part for part in parts)
+    if isinstance(value, _strandline.NativeBatch):
+        return [f"a batch of {len(value)} rows"]
+    return [] if error or not isinstance(offset, int) else [f"{topic}[{partition}] offset {offset}"]
+
+
+def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
+    async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
+        tracer.polled(consumer, _names([value := await result, inbox]))
+        return value
+
+    @functools.wraps(poll)
+    def watched(consumer: object, /, *arguments: Any, **options: Any) -> Any:
+        if (tracer := Watch.tracer) is None or _IS_POLLING.get():
+            return poll(consumer, *arguments, **options)
+        # The poll of `process` appends the records to its first argument.
+        inbox = arguments[0] if poll.__name__ == "_poll" else None
+        tracer.work.polls(consumer)
+        token = _IS_POLLING.set(True)
+        try:
+            result = poll(consumer, *arguments, **options)
+        finally:
+            _IS_POLLING.reset(token)
+        if inspect.isawaitable(result):
+            return later(tracer, consumer, result, inbox)
+        tracer.polled(consumer, _names([result, inbox]))
+        return result
+
+    return watched
+
+
+def _watch(kind: type, *names: str) -> None:
+    for name in names:
+        setattr(kind, name, _watched(getattr(kind, name)))
+
+
+def _with_keywords(kind: Any, *polls: str) -> None:
+    """Wrap the consumer of kafka-python or aiokafka."""
+    create = kind.__init__
+
+    def hastened(self: object, *topics: str, **config: Any) -> None:
+        create(self, *topics, **config | ({"auto_commit_interval_ms": 50} if Watch.commits_soon else {}))
+
+    kind.__init__ = functools.wraps(create)(hastened)
+    _watch(kind, *polls)
+
+
+def _confluent(module: Any) -> None:
+    """Replace the classes of confluent-kafka, which cannot be changed, by subclasses."""
+
+    class Consumer(module.Consumer):  # type: ignore[misc]
+        def __init__(self, *configs: Any, **options: Any) -> None:
+            if Watch.commits_soon and configs:
+                configs = ({**configs[0], "auto.commit.interval.ms": 50}, *configs[1:])
+            elif Watch.commits_soon:
+                options["auto.commit.interval.ms"] = 50
+            super().__init__(*configs, **options)
+
+    class Producer(module.Producer):  # type: ignore[misc]
+        def flush(self, timeout: float | None = -1) -> Any:
+            if timeout is None or timeout <= 0:
+                return super().flush(timeout)
+            until = time.monotonic() + timeout
+            while (left := super().flush(min(timeout, INTERVAL))) and not os.path.exists(Watch.held):
+                if time.monotonic() >= until:
+                    break
+            return left
+
+    _watch(Consumer, "poll", "consume")
+    module.Consumer, module.Producer = Consumer, Producer
+
+
+_WRAPPERS: dict[str, Callable[[Any], None]] = {
+    "confluent_kafka.cimpl": _confluent,
+    "kafka": lambda module: _with_keywords(module.KafkaConsumer, "poll", "__next__"),
+    "aiokafka": lambda module: _with_keywords(module.AIOKafkaConsumer, "getone", "getmany"),
+}
+
+
+class _Finder:
+    """Wraps a client as soon as it is imported."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name in _WRAPPERS else None
+        if spec is None or spec.loader is None:
+            return None
+        loader: Any = spec.loader
+        load = loader.exec_module
+
+        def load_and_wrap(module: Any) -> None:
+            load(module)
+            # The program may have a module of its own with the name `kafka`.
+            if name != "kafka" or hasattr(module, "KafkaClient") or hasattr(module, "KafkaAdminClient"):
+                _WRAPPERS[name](module)
+
+        loader.exec_module = load_and_wrap
+        return spec
+
+
+def install() -> None:
+    """Wrap Strandline's client, and the others when the program imports them."""
+    sys.meta_path.insert(0, _Finder())
+    _watch(_strandline.Consumer, "poll", "_poll", "__next__")
+    _watch(_strandline.AsyncConsumer, "poll", "_poll", "__anext__")
+    _watch(_strandline.NativeQueue, "next", "next_later")
+    _watch(_strandline.NativeJobs, "__next__")
+    _watch(_strandline.NativeAsyncJobs, "__anext__")
+    _watch(_strandline.NativeStream, "next")
