@@ -44,8 +44,10 @@ pub struct Store {
     backend: Backend,
     /// The folder: all names begin with it.
     pub root: Path,
-    /// Its URL, for messages and for other programs.
+    /// Its URL, for messages.
     pub url: String,
+    /// Its URL in the form that readers of Iceberg tables know.
+    pub url_in_tables: String,
 }
 
 /// Where the objects are.
@@ -136,12 +138,14 @@ impl Store {
         }
         let cloud = Cloud::of(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
         let client = Client { objects: cloud.client(url, options)?, options: options.clone() };
-        Ok(Store { backend: Backend::Cloud(cloud, Arc::new(RwLock::new(client))), root, url: url.to_owned() })
+        let url_in_tables = cloud.url_in_tables(url, options)?;
+        let backend = Backend::Cloud(cloud, Arc::new(RwLock::new(client)));
+        Ok(Store { backend, root, url: url.to_owned(), url_in_tables })
     }
 
     /// Returns a store with these objects, which has no options.
     pub fn over(objects: Arc<dyn ObjectStore>, root: Path, url: &str) -> Store {
-        Store { backend: Backend::Fixed(objects), root, url: url.to_owned() }
+        Store { backend: Backend::Fixed(objects), root, url: url.to_owned(), url_in_tables: url.to_owned() }
     }
 
     /// Returns the client for one request. It must not be kept, because its keys may expire.
@@ -204,7 +208,12 @@ impl Store {
         let objects = LocalFileSystem::new_with_prefix(&folder)
             .map_err(|source| StoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
-        Ok(Store { backend: Backend::Folder(Arc::new(objects)), root: Path::default(), url })
+        Ok(Store {
+            backend: Backend::Folder(Arc::new(objects)),
+            root: Path::default(),
+            url_in_tables: url.clone(),
+            url,
+        })
     }
 }
 
@@ -228,6 +237,22 @@ mod tests {
         assert!(store.is_folder());
         let azure = "azure_storage_account_name=a,azure_storage_account_key=a2V5";
         Store::open("az://container", &parse(azure).unwrap().alone()).unwrap();
+    }
+
+    #[test]
+    fn tables_on_azure_name_the_account() {
+        let china = ",azure_storage_endpoint=https://shop.blob.core.chinacloudapi.cn/";
+        for (url, more, expected) in [
+            ("az://lake/a/b", "", "abfss://lake@shop.dfs.core.windows.net/a/b"),
+            ("azure://lake", "", "abfss://lake@shop.dfs.core.windows.net/"),
+            ("abfs://lake/a", china, "abfss://lake@shop.dfs.core.chinacloudapi.cn/a"),
+            ("az://lake/a", ",azure_use_fabric_endpoint=true", "abfss://lake@shop.dfs.fabric.microsoft.com/a"),
+            ("az://lake@mall.dfs.core.windows.net/a", "", "abfss://lake@mall.dfs.core.windows.net/a"),
+            ("abfs://lake@mall.dfs.core.windows.net/a", "", "abfs://lake@mall.dfs.core.windows.net/a"),
+        ] {
+            let options = parse(&format!("azure_storage_account_name=shop,azure_storage_account_key=a2V5{more}"));
+            assert_eq!(Store::open(url, &options.unwrap().alone()).unwrap().url_in_tables, expected);
+        }
     }
 
     #[test]

@@ -51,17 +51,17 @@ impl Options {
         Options { without_environment: true, ..self }
     }
 
-    /// Returns the options for a store: those in the environment whose name begins with `prefix`, then the given ones.
-    /// Variables that a store does not know are for other programs, so they are left out.
-    pub(super) fn of(&self, prefix: &str) -> Vec<(String, String)> {
-        let known = |name: &str| ENVIRONMENT.contains(&name);
-        let environment = std::env::vars_os().filter_map(|(name, value)| {
-            let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
-            (name.starts_with(prefix) && known(&name)).then_some((name, value))
-        });
-        let environment: Vec<_> = if self.without_environment { Vec::new() } else { environment.collect() };
+    /// Returns the given options of a store.
+    pub(super) fn given(&self) -> Vec<(String, String)> {
         let given = self.given.iter().filter(|(name, _)| *name != MACHINE_IDENTITY);
-        environment.into_iter().chain(given.map(|(name, value)| (name.clone(), value.clone()))).collect()
+        given.map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+
+    /// Returns the options in the environment whose name begins with `prefix`. Variables that a store does not know are for
+    /// other programs, so they are left out.
+    pub(super) fn in_environment(&self, prefix: &str) -> Vec<(String, String)> {
+        let names = ENVIRONMENT.iter().filter(|name| name.starts_with(prefix) && !self.without_environment);
+        names.filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
     }
 
     /// Checks that a store has keys, or may get them from its machine.
