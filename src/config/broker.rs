@@ -129,8 +129,8 @@ keys! {
     /// The URL of another catalog with Iceberg's REST protocol, which gets each commit of a table too. Only Strandline has
     /// this key.
     ICEBERG_REST_CATALOG_URL: Option<Text> = "iceberg.rest.catalog.url", (null), Any, Medium, Honoured;
-    /// How to use the other catalog: warehouse, namespace, token or credential, and ssl.*, as name=value, separated by
-    /// commas. Only Strandline has this key.
+    /// How to use the other catalog: warehouse, namespace, token or credential, replaces, and ssl.*, as name=value,
+    /// separated by commas. Only Strandline has this key.
     ICEBERG_REST_CATALOG_OPTIONS: Option<Password> = "iceberg.rest.catalog.options", (null), Any, Medium, Honoured,
         ClusterWide;
 

@@ -48,6 +48,7 @@ mod key;
 pub mod listener;
 pub mod names;
 mod of_listener;
+mod origin;
 pub mod properties;
 pub mod rules;
 pub mod security;

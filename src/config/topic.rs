@@ -121,8 +121,8 @@ keys! {
     /// -1 waits as long as `local.retention.ms` allows.
     REMOTE_COPY_LAG_MS: Ms = "remote.copy.lag.ms", (0), SpecialOrAtLeast(-1, "as late as possible", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_REMOTE_COPY_LAG_MS.name())];
-    /// The folder in the object store that a forked or restored topic continues, its first leader epoch, and the offsets
-    /// up to which it does: FOLDER@EPOCH:END,END. Only Strandline has this key; forks and restores set it.
+    /// The folders in the object store that a forked or restored topic continues, and the offsets up to which it does, as
+    /// JSON with a version. Only Strandline has this key; forks and restores set it.
     REMOTE_LOG_RESTORE_FROM: Option<Text> = "remote.log.restore.from", (null), Any, Medium, Honoured, OnlyWhileRunning;
     /// Whether a tiered topic stops copying segments to the object store.
     REMOTE_LOG_COPY_DISABLE: Bool = "remote.log.copy.disable", (false), Any, Medium, Honoured, ClusterWide;

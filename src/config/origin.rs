@@ -1,0 +1,192 @@
+//! The history of a forked or restored topic: the lives that it continues, and which offsets it shares with each.
+//!
+//! It is the value of `remote.log.restore.from`, as JSON with the newest life first:
+//!
+//! ```text
+//! {"version":1,"lives":[{"folder":"CLUSTER/flights-ID","epoch":3,"ends":[120,7],"is_fork":true}]}
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The version of the record that is written.
+const VERSION: u32 = 1;
+
+/// The stored record.
+#[derive(Debug, Serialize, Deserialize)]
+struct History {
+    version: u32,
+    lives: Vec<Origin>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The life of a topic that a fork or a restored topic continues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The origin's folder in the object store: `<cluster id>/<topic>-<topic id>`.
+    pub folder: String,
+    /// The first leader epoch of the new life.
+    pub epoch: i32,
+    /// For each partition, the offset before which both lives have the same records; `None` for all in the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends: Option<Vec<i64>>,
+    /// Whether the new life is beside its origin, and does not take its place.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_fork: bool,
+    /// Whether the new life began with all records on its disks, and so uses no segment of its origin.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_complete: bool,
+    /// The rows of the origin's table before `ends` that the new life lacks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub undone: Undone,
+    /// For a topic with a table: the origin's own origin, because its table may not have inherited anything yet.
+    #[serde(skip)]
+    pub earlier: Option<Box<Origin>>,
+}
+
+/// The largest number of lives that an [`Origin`] names.
+const MAX_LIVES: usize = 8;
+
+/// The records before the ends of an [`Origin`] that its table may have, although they do not count in the new life.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undone {
+    /// By partition, the first offset of the transactions that the new life has aborted. The origin may have committed them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub aborted: BTreeMap<i32, i64>,
+    /// The time as of which the new life was restored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub as_of: Option<i64>,
+    /// By partition, the offset from which the log lacks the records up to its end. Only the timestamps of their rows show
+    /// whether they are older than `as_of`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unknown: BTreeMap<i32, i64>,
+}
+
+impl Origin {
+    /// Parses the record; `None` if it is damaged, or has an unknown version.
+    pub fn parse(text: &str) -> Option<Origin> {
+        let lives = match serde_json::from_str::<History>(text) {
+            Ok(History { version: VERSION, lives }) => lives,
+            Ok(_) => return None,
+            Err(_) => text.split('<').map(parse_unversioned).collect::<Option<_>>()?,
+        };
+        Origin::of_lives(lives).filter(|origin| origin.lives().all(Origin::is_valid))
+    }
+
+    /// Returns whether no epoch and no offset is negative.
+    fn is_valid(&self) -> bool {
+        let undone = self.undone.aborted.values().chain(self.undone.unknown.values());
+        self.epoch >= 0 && self.ends.iter().flatten().chain(undone).all(|offset| *offset >= 0)
+    }
+
+    /// Returns the first of these lives, with the next ones as its earlier ones.
+    pub fn of_lives(lives: Vec<Origin>) -> Option<Origin> {
+        lives
+            .into_iter()
+            .take(MAX_LIVES)
+            .rev()
+            .reduce(|earlier, life| Origin { earlier: Some(Box::new(earlier)), ..life })
+    }
+
+    /// Returns this life and the earlier ones, the newest first.
+    pub fn lives(&self) -> impl Iterator<Item = &Origin> {
+        std::iter::successors(Some(self), |life| life.earlier.as_deref())
+    }
+
+    /// Returns the earlier life as the origin of the new one: with only the records that all three have.
+    pub fn skipped(&self) -> Option<Origin> {
+        let mut origin = Origin::clone(self.earlier.as_ref()?);
+        for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
+            *end = self.end_of(partition)?.min(*end);
+        }
+        let Undone { aborted, as_of, unknown } = &mut origin.undone;
+        for (offsets, own) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
+            for (partition, first) in own {
+                offsets.entry(*partition).and_modify(|known| *known = *first.min(known)).or_insert(*first);
+            }
+        }
+        *as_of = as_of.iter().copied().chain(self.undone.as_of).min();
+        Some(origin)
+    }
+
+    /// Returns the offset up to which a partition continues its origin. It is 0 for a partition that was added later.
+    pub fn end_of(&self, partition: i32) -> Option<i64> {
+        let ends = self.ends.as_ref()?;
+        Some(usize::try_from(partition).ok().and_then(|index| ends.get(index)).copied().unwrap_or(0))
+    }
+}
+
+impl fmt::Display for Origin {
+    /// Writes the record.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lives: Vec<Origin> = self.lives().cloned().collect();
+        // The value of a config is limited, and a topic may have thousands of unused partitions.
+        for ends in lives.iter_mut().filter_map(|life| life.ends.as_mut()) {
+            ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
+        }
+        f.write_str(&serde_json::to_string(&History { version: VERSION, lives }).map_err(|_| fmt::Error)?)
+    }
+}
+
+/// Parses one life as releases without a version have stored it. They put `<` between the lives.
+///
+/// ```text
+/// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]
+/// ```
+fn parse_unversioned(text: &str) -> Option<Origin> {
+    let (folder, rest) = text.rsplit_once('@')?;
+    let mut parts = rest.split(':');
+    let epoch = parts.next()?.parse().ok()?;
+    let end = |end: &str| end.parse().ok();
+    let ends = match parts.next() {
+        Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
+        None => None,
+    };
+    let (folder, undone) = (folder.to_owned(), Undone::default());
+    let mut origin = Origin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
+    for flag in parts {
+        match flag.split_once('=') {
+            None if flag == "fork" => origin.is_fork = true,
+            None if flag == "complete" => origin.is_complete = true,
+            Some(("aborted", offsets)) => origin.undone.aborted = parse_offsets(offsets)?,
+            Some(("as-of", time)) => origin.undone.as_of = Some(time.parse().ok()?),
+            Some(("unknown", offsets)) => origin.undone.unknown = parse_offsets(offsets)?,
+            _ => return None,
+        }
+    }
+    Some(origin)
+}
+
+/// Parses `PARTITION/OFFSET,...`.
+fn parse_offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
+    let pair = |text: &str| {
+        let (partition, offset) = text.split_once('/')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    text.split(',').map(pair).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_without_a_version_means_the_same_as_its_record() {
+        let lives = concat!(
+            r#"{"folder":"b/t-2","epoch":3,"ends":[5,0,7],"is_fork":true,"is_complete":true,"#,
+            r#""undone":{"aborted":{"0":4,"2":1},"as_of":99,"unknown":{"2":6}}},{"folder":"a/t-1","epoch":1}"#
+        );
+        let record = format!(r#"{{"version":1,"lives":[{lives}]}}"#);
+        let origin = Origin::parse("b/t-2@3:5,0,7:fork:complete:aborted=0/4,2/1:as-of=99:unknown=2/6<a/t-1@1").unwrap();
+        assert_eq!(origin.to_string(), record);
+        assert_eq!(Origin::parse(&record), Some(origin));
+        for (right, wrong) in [(r#""version":1"#, r#""version":2"#), ("[5,", "[-5,"), (lives, "")] {
+            assert_eq!(Origin::parse(&record.replace(right, wrong)), None, "{wrong}");
+        }
+    }
+}
