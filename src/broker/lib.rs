@@ -10,6 +10,7 @@
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
 //! | `Partitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
 //! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
+//! | [`StoreCheckpoint`] | notices an object store that has less than this broker has seen there | `store_checkpoint` |
 //! | `FetchSessions`, `FollowerSessions` | answer the fetch requests of consumers and followers | `fetching/` |
 //! | `Groups`, `Transactions`, `ShareStates` | run the state machines over internal topics | `coordinators/` |
 //! | `SharePartitions` | deliver records to the members of share groups | `shares/` |
@@ -52,6 +53,7 @@ mod request_log;
 pub mod schemas;
 mod shares;
 mod start;
+mod store_checkpoint;
 mod tables;
 mod telemetry;
 #[doc(hidden)]
@@ -89,7 +91,9 @@ use shares::SharePartitions;
 use telemetry::Telemetry;
 
 pub use connection::{Connection, Identity, Reply, ReplyFuture};
-pub use coordinators::settling::{AsOf, GroupPositions, SettleError, Settled, Unsettled, settle, write_positions};
+pub use coordinators::settling::{
+    AsOf, GroupPositions, SettleError, Settled, Unsettled, expiring_groups, settle, write_positions,
+};
 pub use cut::{BrokerCut, CopiedPartition, is_copied};
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::Node;
@@ -97,6 +101,7 @@ pub use releases::{AdvertisedRelease, Release};
 pub use request_faults::{FaultEffect, Interruption, RequestFault, RequestFaults, Selection};
 pub use request_log::{LoggedRequest, RequestLog, RequestPart};
 pub use start::{BrokerOptions, OpenError, has_started_before};
+pub use store_checkpoint::StoreCheckpoint;
 pub use strandline_config::listener::Role as Listener;
 pub use tables::{BrokerHandle, TableProvider, TableService};
 pub use tiered::is_tiered;

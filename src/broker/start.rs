@@ -232,15 +232,20 @@ impl Broker {
                     .read(|image| tiered::check_topics(image, fs, replicas.root()))
                     .map_err(OpenError::Unsupported)?;
             }
-            let remote_segments = match for_segments {
-                Some(store) => {
-                    let place = (replicas.dir().handles().fs().clone(), replicas.root().to_owned());
-                    Some(Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, place)))
-                }
-                None => None,
-            };
-            let partitions =
-                Arc::new(Partitions { node: node.clone(), metadata: metadata.clone(), replicas, remote_segments });
+            let fs = replicas.dir().handles().fs().clone();
+            let store_checkpoint = object_store.clone().map(|store| {
+                Arc::new(crate::StoreCheckpoint::read(fs.clone(), replicas.root(), store, metadata.clone()))
+            });
+            let remote_segments = for_segments.zip(store_checkpoint.clone()).map(|store| {
+                Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, (fs, replicas.root().to_owned())))
+            });
+            let partitions = Arc::new(Partitions {
+                node: node.clone(),
+                metadata: metadata.clone(),
+                replicas,
+                remote_segments,
+                store_checkpoint,
+            });
             let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
             let other_brokers = Arc::new(OtherBrokers::new(node.clone(), metadata.clone(), connector_to_brokers));
             let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
@@ -319,7 +324,10 @@ impl Broker {
             // The metadata closes first: a stop is only clean if this succeeds.
             self.step("the quorum", deadline, self.metadata.controller.close()).await??;
             let partitions = self.partitions.clone();
-            let closing = blocking(move || Ok(partitions.replicas.close(partitions.node.clock.now())?));
+            let closing = blocking(move || {
+                partitions.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
+                Ok(partitions.replicas.close(partitions.node.clock.now())?)
+            });
             self.step("the logs", deadline, closing).await?
         })
     }

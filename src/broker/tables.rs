@@ -19,11 +19,11 @@ use strandline_protocol::acl::Operation;
 use strandline_replica::Partition;
 use strandline_store::Store;
 
-use crate::Node;
 use crate::access::Access;
 use crate::access::authorizer::Resource;
 use crate::partitions::Partitions;
 use crate::peers::other_brokers::OtherBrokers;
+use crate::{Node, StoreCheckpoint};
 
 /// The service that writes tables, as a broker uses it.
 pub trait TableService: Any + Debug + Send + Sync {
@@ -42,7 +42,7 @@ pub trait TableService: Any + Debug + Send + Sync {
 pub struct TableProvider {
     /// Checks the configs of catalogs, at the start and before they change.
     pub check: fn(&Values) -> Result<(), String>,
-    /// Creates the service, before the log cleaner runs for the first time.
+    /// Creates the service, before the log cleaner and retention run for the first time.
     pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedService, String>,
 }
 
@@ -80,9 +80,14 @@ impl BrokerHandle {
         self.partitions.find(topic, index).await
     }
 
-    /// Makes the log cleaner compact each partition only below the offset that `limit` returns for it.
-    pub fn limit_cleaning(&self, limit: impl Fn(&Partition) -> Offset + Send + Sync + 'static) {
-        self.partitions.replicas.limit_cleaning(Box::new(limit));
+    /// Makes compaction and `retention.ms` remove records of each partition only below the offset that `limit` returns for it.
+    pub fn limit_removal(&self, limit: impl Fn(&Partition) -> Offset + Send + Sync + 'static) {
+        self.partitions.replicas.limit_removal(Box::new(limit));
+    }
+
+    /// Returns what this broker has seen in the object store, if there is one.
+    pub fn store_checkpoint(&self) -> Option<&StoreCheckpoint> {
+        self.partitions.store_checkpoint.as_deref()
     }
 
     /// Returns whether the ACLs allow a client an operation on a topic.

@@ -480,6 +480,14 @@ impl GroupShard {
         self.groups.values().map(Group::kind).map(progress).collect()
     }
 
+    /// Returns the groups with offsets that have expired by this time.
+    pub fn expiring(&self, now: Timestamp) -> Vec<String> {
+        let expires = |group: &&dyn GroupKind| {
+            !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending).0.is_empty()
+        };
+        self.groups.values().map(Group::kind).filter(expires).map(|group| group.id().to_owned()).collect()
+    }
+
     /// Handles DeleteGroups. The reply follows when the deletion is in the log.
     pub fn delete_groups(&mut self, token: Token<Vec<DeletedGroup>>, group_ids: &[String]) -> Step {
         let mut step = Step::default();

@@ -8,12 +8,25 @@ use serde_json::{Value, json};
 use super::metadata::{OFFSETS, TableMetadata};
 use super::schema::Schema;
 
-/// Returns the request that creates a table without rows. Its columns keep their ids.
-pub fn create(own: &TableMetadata) -> Value {
+/// Returns the request that stages a table: the catalog checks it, and waits for the commit of [`create`].
+pub fn stage(name: &str, own: &TableMetadata) -> Value {
+    json!({
+        "name": name,
+        "location": own.location,
+        "schema": Value::from(own.schema()),
+        "partition-spec": own.spec(),
+        "stage-create": true,
+        "properties": {"format-version": own.format_version.to_string()},
+    })
+}
+
+/// Returns the request that creates a table without rows, with the id that it got when it was staged. Its columns keep
+/// their ids.
+pub fn create(own: &TableMetadata, uuid: &str) -> Value {
     json!({
         "requirements": [{"type": "assert-create"}],
         "updates": [
-            {"action": "assign-uuid", "uuid": own.table_uuid},
+            {"action": "assign-uuid", "uuid": uuid},
             {"action": "upgrade-format-version", "format-version": own.format_version},
             {"action": "add-schema", "schema": Value::from(own.schema()), "last-column-id": own.last_column_id},
             {"action": "set-current-schema", "schema-id": -1},
@@ -29,29 +42,38 @@ pub fn create(own: &TableMetadata) -> Value {
 
 /// Whose table the other catalog has under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
-    /// This topic's, or none of this cluster.
+pub enum Origin<'a> {
+    /// This topic's, or that of another program.
     Other,
-    /// That of a deleted topic with the same name.
-    DeletedTopic,
+    /// That of an earlier topic with the same name: it was deleted, or its cluster was replaced.
+    EarlierTopic,
     /// That of a topic whose name differs only in letters that the catalog lacks.
     OtherTopic,
+    /// That of a topic with the same name in the cluster with this folder, which may still run.
+    OtherCluster(&'a str),
 }
 
-/// Returns whose table `copy` is. The folder of a table is `<topic>-<topic id>`, with `-dlq` for the second one.
-pub fn origin(own: &TableMetadata, copy: &TableMetadata) -> Origin {
+/// Returns whose table `copy` is. `replaced` is the folder of a cluster whose tables count as those of the own one.
+///
+/// The location of a table ends with `<cluster>/<topic>-<topic id>`, and with `-dlq` for the second one.
+pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> Origin<'a> {
     /// The length of a topic id with the dash before it.
     const ID: usize = 23;
-    fn parts(location: &str) -> Option<(&str, &str, bool)> {
-        let (cluster, folder) = location.rsplit_once('/')?;
+    /// Returns the cluster, the name of the table, and the topic id.
+    fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
+        let mut folders = location.rsplit('/');
+        let (folder, cluster) = (folders.next()?, folders.next()?);
         let name = folder.strip_suffix("-dlq").unwrap_or(folder);
-        Some((cluster, name.get(..name.len().checked_sub(ID)?)?, name != folder))
+        let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
+        Some((cluster, (topic, name != folder), id))
     }
-    match (parts(&own.location), parts(&copy.location)) {
-        _ if own.location == copy.location => Origin::Other,
-        (Some(own), Some(copy)) if own == copy => Origin::DeletedTopic,
-        (Some(own), Some(copy)) if own.0 == copy.0 => Origin::OtherTopic,
-        _ => Origin::Other,
+    let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return Origin::Other };
+    match (copy.0 == own.0 || Some(copy.0) == replaced, copy.1 == own.1) {
+        _ if own == copy => Origin::Other,
+        (true, true) => Origin::EarlierTopic,
+        (true, false) => Origin::OtherTopic,
+        (false, true) => Origin::OtherCluster(copy.0),
+        (false, false) => Origin::Other,
     }
 }
 
@@ -119,11 +141,13 @@ mod tests {
         let (id, other) = (strandline_common::ids::Uuid::random(), strandline_common::ids::Uuid::random());
         for (folder, expected) in [
             (format!("s3://a/c/o.v1-{id}"), Origin::Other),
-            (format!("s3://a/c/o.v1-{other}"), Origin::DeletedTopic),
+            (format!("s3://a/c/o.v1-{other}"), Origin::EarlierTopic),
+            (format!("s3://b/lost/o.v1-{id}"), Origin::EarlierTopic),
+            (format!("s3://b/c/o.v1-{id}"), Origin::Other),
             (format!("s3://a/c/o-v1-{other}"), Origin::OtherTopic),
-            (format!("s3://a/d/o.v1-{other}"), Origin::Other),
+            (format!("s3://a/d/o.v1-{id}"), Origin::OtherCluster("d")),
         ] {
-            assert_eq!(origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&folder)), expected, "{folder}");
+            assert_eq!(origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&folder), Some("lost")), expected, "{folder}");
         }
     }
 

@@ -67,7 +67,7 @@ pub use log::{Log, LogOptions, LogReader};
 pub use read::{LogRead, TimestampOffset, first_record};
 pub use read_only::{FoundLog, ReadOnlyDir};
 pub use recovery::damage_in;
-pub use retention::RemovedSegments;
+pub use retention::{RemovedSegments, RetentionLimits};
 pub use roll::{FlushJob, RollJob, Synced};
 pub use shared::shared_offsets;
 pub use tier::{ClosedSegment, CopyJob, LogStart, SegmentInfo};

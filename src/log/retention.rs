@@ -71,6 +71,18 @@ impl RemovedSegments {
     }
 }
 
+/// The offsets that retention must not pass.
+#[derive(Debug, Clone, Copy)]
+pub struct RetentionLimits {
+    /// No segment that reaches it is removed.
+    pub high_watermark: Offset,
+    /// Records from this offset on are not deleted by their age.
+    pub expirable_to: Offset,
+    /// The log start offset that the log has after a crash. A tiered log keeps later records that the object store lacks,
+    /// because a gap between the store and the disk must mean that the store is wrong.
+    pub saved_start: Offset,
+}
+
 impl Log {
     /// Moves the log start offset to `to`, so that earlier records cannot be read. The next [`Log::enforce_retention`]
     /// removes the bytes. Returns `false` if the log already starts at or after `to`. Callers should check `to` against
@@ -100,6 +112,19 @@ impl Log {
         now: Timestamp,
         high_watermark: Offset,
     ) -> Result<RemovedSegments, StorageError> {
+        let limits = RetentionLimits { high_watermark, expirable_to: Offset::MAX, saved_start: Offset::MAX };
+        self.enforce_retention_within(now, limits)
+    }
+
+    /// Like [`Log::enforce_retention`], with further limits. An active segment that they keep is closed.
+    ///
+    /// # Errors
+    /// File system errors. Segments that were removed before the failure stay removed.
+    pub fn enforce_retention_within(
+        &mut self,
+        now: Timestamp,
+        RetentionLimits { high_watermark, expirable_to, saved_start }: RetentionLimits,
+    ) -> Result<RemovedSegments, StorageError> {
         let mut removed =
             RemovedSegments { segments: Vec::new(), extra: Vec::new(), expired: 0, fs: self.handles.fs().clone() };
         let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
@@ -117,7 +142,11 @@ impl Log {
             if has_expired && !self.is_expired(&segment, now)? {
                 return Ok(removed);
             }
-            if self.config.tiered.is_some() && end > self.copied_to.max(self.log_start) {
+            let is_kept = match self.config.tiered {
+                Some(_) => end > self.copied_to.max(self.log_start.min(saved_start)),
+                None => has_expired && end > expirable_to,
+            };
+            if is_kept {
                 if self.segments.len() == 1 {
                     self.roll(now)?;
                 }

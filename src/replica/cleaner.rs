@@ -32,10 +32,10 @@ pub(super) struct Cleaner {
     limit: OnceLock<Limit>,
 }
 
-/// Returns the offset below which a partition may be compacted.
-type Cleanable = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
+/// Returns the offset below which records of a partition may be compacted, or deleted by their age.
+type Removable = Box<dyn Fn(&Partition) -> Offset + Send + Sync>;
 
-struct Limit(Cleanable);
+struct Limit(Removable);
 
 impl fmt::Debug for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -76,10 +76,15 @@ impl ReplicaManager {
         }
     }
 
-    /// Makes the cleaner leave the records from an offset on, which `limit` returns for each partition. Only the first call
-    /// counts.
-    pub fn limit_cleaning(&self, limit: Cleanable) {
+    /// Makes the cleaner and `retention.ms` leave the records from an offset on, which `limit` returns for each partition.
+    /// Only the first call counts.
+    pub fn limit_removal(&self, limit: Removable) {
         self.cleaner.limit.get_or_init(|| Limit(limit));
+    }
+
+    /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
+    pub fn removable(&self, partition: &Partition) -> Offset {
+        self.cleaner.limit.get().map_or(Offset::MAX, |Limit(limit)| limit(partition))
     }
 
     /// Returns the number of logs that are skipped because they are damaged.
@@ -96,8 +101,7 @@ impl ReplicaManager {
             if tried.contains(&key) || self.cleaner.set_aside.lock().contains(&key) {
                 continue;
             }
-            let limit = self.cleaner.limit.get().map_or(Offset::MAX, |Limit(limit)| limit(&partition));
-            let high_watermark = partition.high_watermark().min(limit);
+            let high_watermark = partition.high_watermark().min(self.removable(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
                 Ok(Some(due)) if dirtiest.as_ref().is_none_or(|(_, most)| most.dirty_ratio() < due.dirty_ratio()) => {
                     dirtiest = Some((partition, due));

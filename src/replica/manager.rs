@@ -394,13 +394,21 @@ impl ReplicaManager {
 
     /// Removes old segments of the open logs.
     pub fn enforce_retention(&self, now: Timestamp) {
+        let saved_starts = self.save_tiered_starts().unwrap_or_else(|error| {
+            tracing::warn!(%error, "could not write a checkpoint");
+            Offsets::new()
+        });
         for partition in self.all_open() {
-            let high_watermark = partition.high_watermark();
+            let limits = strandline_log::RetentionLimits {
+                high_watermark: partition.high_watermark(),
+                expirable_to: self.removable(&partition),
+                saved_start: saved_starts.get(partition.id()).copied().unwrap_or(0),
+            };
             let removed = partition.with_log(|log| {
                 log.expire_producers(now);
                 let delay = log.config().file_delete_delay_ms;
                 let retention_ms = log.config().retention_ms.unwrap_or(-1);
-                log.enforce_retention(now, high_watermark).map(|removed| (removed, delay, retention_ms))
+                log.enforce_retention_within(now, limits).map(|removed| (removed, delay, retention_ms))
             });
             match removed {
                 Ok((removed, ..)) if removed.is_empty() => {}
@@ -412,10 +420,21 @@ impl ReplicaManager {
                         tracing::info!(%partition, segments, bytes, "deleted old segments");
                     }
                     self.trash.put(removed, now.saturating_add(delay));
+                    // The topic may become tiered, and then the first segment does not give the log start offset.
+                    self.shared_state.note_log_start();
                 }
                 Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not apply retention"),
             }
         }
+    }
+
+    /// Saves the log start offsets and returns them, if a tiered log has one.
+    fn save_tiered_starts(&self) -> Result<Offsets, StorageError> {
+        let has_start = |log: &mut strandline_log::Log| log.config().tiered.is_some() && log.log_start_offset() > 0;
+        if !self.all_open().iter().any(|partition| partition.with_log(has_start)) {
+            return Ok(Offsets::new());
+        }
+        self.save_log_starts()
     }
 
     /// Unlinks the files whose delay is over.
@@ -459,11 +478,15 @@ impl ReplicaManager {
         if !self.shared_state.has_new_log_start.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
+        self.save_log_starts().map(drop)
+    }
+
+    fn save_log_starts(&self) -> Result<Offsets, StorageError> {
         let mut all = self.kept.lock();
         for partition in self.all_open() {
             put_or_remove(&mut all.log_starts, partition.id(), partition.log_start_offset());
         }
-        self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
+        self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts).map(|()| all.log_starts.clone())
     }
 
     /// Sets the broker epoch of the registration. At the next start it shows the controller that this shutdown was

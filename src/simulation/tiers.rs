@@ -89,7 +89,8 @@ async fn carry_out(files: &Files, partition: &Partition, epoch: LeaderEpoch, tas
         Task::Load => files.newest_state(&name).await.map_or(Outcome::Failed(None), Outcome::Loaded),
         Task::Write { number, state } => match files.create_state(&name, *number, state).await {
             Ok(true) => Outcome::Written,
-            _ => Outcome::Failed(None),
+            Ok(false) => Outcome::Rejected,
+            Err(_) => Outcome::Failed(None),
         },
         Task::Sweep => files.list(&name.to_string()).await.map_or(Outcome::Failed(None), Outcome::Swept),
         Task::Delete(objects) => {
@@ -215,6 +216,7 @@ impl Simulation {
     fn work(&mut self) -> bool {
         let (partition, now) = (self.partition(), self.clock.now());
         let local = examined(&partition, TopicInfo::default(), self.manager.stored_end(), now).unwrap();
+        assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.story);
         let Some(task) = self.manager.next(&local, now) else { return false };
         self.choose_fates();
         let done = carry_out(&self.files, &partition, self.manager.epoch(), &task).now_or_never();

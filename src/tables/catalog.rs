@@ -139,7 +139,7 @@ impl Tables {
             });
         };
         let folder = Folder::of(store, &self.node.cluster_id, &folder_of(name, *id));
-        let mut newest = folder.newest().await;
+        let mut newest = self.newest(*id, &folder).await;
         if let (Ok(None), true) = (&newest, name == topic) {
             // The topic has just been created: its leader will find the same table.
             let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));

@@ -88,6 +88,11 @@ impl TopicTables {
         self.table.metadata.offsets().into_iter().map(|(index, next)| (index, (next, epoch(&index)))).collect()
     }
 
+    /// Returns the folder of the topic's table, and its version.
+    pub(super) fn version(&self) -> (&Folder, u64) {
+        (self.table.folder(), self.table.next_version() - 1)
+    }
+
     /// Returns whether records that cannot be read are dropped.
     pub(super) fn drops_bad(&self) -> bool {
         self.bad.is_none()

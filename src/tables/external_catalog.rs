@@ -7,6 +7,7 @@
 //! | `token` | a token for each request |
 //! | `credential` | `id:secret`, for which the catalog gives tokens |
 //! | `scope`, `oauth2-server-uri` | what to request a token for, and where |
+//! | `replaces` | the id of a cluster whose tables there are replaced by those of this one |
 //! | `ssl.*` | TLS, as for clients of Kafka |
 //!
 //! The other catalog gets each commit after the table has it. If it does not answer, it gets them together later.
@@ -23,12 +24,13 @@ use strandline_iceberg::rest::{self, Origin};
 use strandline_registry::percent;
 use strandline_security::http::{Content, Url, exchange};
 use strandline_security::tls::{TlsClient, TlsSettings};
+use strandline_store::tables_folder;
 use tokio::sync::OnceCell;
 
 use super::Tables;
 
 /// The options, besides those of TLS.
-const OPTIONS: [&str; 6] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri"];
+const OPTIONS: [&str; 7] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri", "replaces"];
 /// How long a request may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The largest response.
@@ -76,17 +78,27 @@ impl ExternalCatalog {
         let token = self.token().await?;
         let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
         let token = token.as_deref();
-        let path_of = |name: &str| format!("{prefix}/namespaces/{}/tables/{name}", percent::encode(self.namespace()));
-        let mut path = path_of(&plain);
-        let mut copy = self.copy(&path, own, token).await?;
-        if rest::origin(own, &copy) == Origin::OtherTopic {
-            path = path_of(&format!("{plain}_{:08x}", crc32c::crc32c(name.as_bytes())));
-            copy = self.copy(&path, own, token).await?;
+        let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
+        let (mut there, replaced) = (plain, self.option("replaces").map(tables_folder));
+        let mut copy = self.copy(&tables, &there, own, token).await?;
+        if rest::origin(own, &copy, replaced.as_deref()) == Origin::OtherTopic {
+            there = format!("{there}_{:08x}", crc32c::crc32c(name.as_bytes()));
+            copy = self.copy(&tables, &there, own, token).await?;
         }
-        if rest::origin(own, &copy) == Origin::DeletedTopic {
-            // Its files stay.
-            self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
-            copy = self.copy(&path, own, token).await?;
+        let path = format!("{tables}/{there}");
+        match rest::origin(own, &copy, replaced.as_deref()) {
+            Origin::EarlierTopic => {
+                // Its files stay.
+                self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
+                copy = self.copy(&tables, &there, own, token).await?;
+            }
+            Origin::OtherCluster(id) => {
+                return Err(format!(
+                    "table {there} there belongs to cluster {id}: if this cluster takes its place, add replaces={id} to {}",
+                    key::ICEBERG_REST_CATALOG_OPTIONS.name()
+                ));
+            }
+            Origin::Other | Origin::OtherTopic => {}
         }
         if let Some(request) = rest::update(own, &copy)? {
             self.understood(self.ask("POST", &path, Some(&request), token).await?)?;
@@ -94,25 +106,51 @@ impl ExternalCatalog {
         Ok(())
     }
 
-    /// Returns the table at a path, which is created like `own` if there is none.
-    async fn copy(&self, path: &str, own: &TableMetadata, token: Option<&str>) -> Result<TableMetadata, String> {
-        let copy = match self.ask("GET", path, None, token).await? {
-            (404, _) => self.understood(self.ask("POST", path, Some(&rest::create(own)), token).await?)?,
+    /// Returns the table with this name under the path `tables`. If there is none, it is created like `own`.
+    async fn copy(
+        &self,
+        tables: &str,
+        name: &str,
+        own: &TableMetadata,
+        token: Option<&str>,
+    ) -> Result<TableMetadata, String> {
+        let path = format!("{tables}/{name}");
+        let copy = match self.ask("GET", &path, None, token).await? {
+            (404, _) => {
+                let staged = self.ask("POST", tables, Some(&rest::stage(name, own)), token).await;
+                let staged = staged.and_then(|answer| self.understood(answer));
+                // A catalog that cannot stage a table may accept the commit alone.
+                let uuid = staged.as_ref().ok().and_then(|staged| staged["metadata"]["table-uuid"].as_str());
+                let request = rest::create(own, uuid.unwrap_or(&own.table_uuid));
+                self.understood(self.ask("POST", &path, Some(&request), token).await?).map_err(
+                    |error| match &staged {
+                        Ok(_) => error,
+                        Err(earlier) => format!("{error}. The table could not be staged before: {earlier}"),
+                    },
+                )?
+            }
             answer => self.understood(answer)?,
         };
         TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
     }
 
-    /// Returns the beginning of the paths, and creates the namespace.
+    /// Returns the beginning of the paths, and creates the namespace unless it exists.
     async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
         let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
         let path = format!("/v1/config{}", warehouse.unwrap_or_default());
         let config = self.understood(self.ask("GET", &path, None, token).await?)?;
         let named = ["overrides", "defaults"].iter().find_map(|part| config[part]["prefix"].as_str());
         let prefix = named.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
+        let path = format!("{prefix}/namespaces/{}", percent::encode(self.namespace()));
+        let (found, _) = self.ask("GET", &path, None, token).await?;
+        if found == 200 {
+            return Ok(prefix);
+        }
         let body = json!({"namespace": [self.namespace()], "properties": {}});
         match self.ask("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
             (409, _) => {}
+            // The user may have permissions only for its tables.
+            (403, _) if found == 403 => {}
             answer => drop(self.understood(answer)?),
         }
         Ok(prefix)

@@ -33,6 +33,9 @@ pub(super) enum TableError {
     /// The store has failed. If it was asked to commit, it may have done so.
     #[error("the object store has failed: {0}")]
     Store(#[from] object_store::Error),
+    /// The store is not known to be the right one.
+    #[error(transparent)]
+    Unconfirmed(#[from] strandline_tiered::StoreError),
     /// The table's files cannot be used.
     #[error(transparent)]
     Iceberg(#[from] IcebergError),
@@ -58,6 +61,8 @@ pub(super) struct Folder {
     store: Store,
     root: Path,
     url: String,
+    /// The name in the store of the folder with the table's versions.
+    versions: String,
 }
 
 /// Returns the name of a metadata file.
@@ -87,8 +92,21 @@ impl Folder {
         Folder {
             store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
-            url: format!("{}/{TABLES}/{cluster}/{name}", store.url.trim_end_matches('/')),
+            url: format!("{}/{TABLES}/{cluster}/{name}", store.url_in_tables.trim_end_matches('/')),
+            versions: format!("{TABLES}/{cluster}/{name}/metadata"),
         }
+    }
+
+    /// Returns the folder of an existing table. One whose paths begin with the store's URL as it was given keeps that form.
+    pub(super) fn of_existing(self, table: &TableMetadata) -> Folder {
+        let name = self.versions.trim_end_matches("/metadata");
+        let given = format!("{}/{name}", self.store.url.trim_end_matches('/'));
+        if table.location == given { Folder { url: given, ..self } } else { self }
+    }
+
+    /// Returns the name in the store of the folder with the table's versions.
+    pub(super) fn versions(&self) -> &str {
+        &self.versions
     }
 
     /// Returns the names of all folders among the tables of a cluster.
@@ -188,9 +206,13 @@ impl Folder {
     /// Makes `metadata` the table's version `version`.
     ///
     /// # Errors
-    /// [`TableError::Conflict`] if there is such a version already. After [`TableError::Store`] it may be committed.
+    /// [`TableError::Conflict`] if there is such a version already. After [`TableError::Store`] it may be committed. That is
+    /// also the error if the store lacks the version before it, because its volume is gone.
     pub(super) async fn commit(&self, version: u64, metadata: &TableMetadata) -> Result<()> {
         let (name, bytes) = (metadata_name(version), metadata.to_bytes());
+        if version > 1 {
+            self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
+        }
         // The answer to an earlier attempt may have been lost.
         if !self.create(&name, &bytes).await? && self.get(&name).await? != bytes {
             return Err(TableError::Conflict);
@@ -200,5 +222,26 @@ impl Folder {
             tracing::warn!(table = self.url, %error, "could not write {HINT}");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::KEY_VALUE;
+    use crate::committer::open_table;
+
+    #[tokio::test]
+    async fn a_table_keeps_the_form_of_its_paths() {
+        let given =
+            Store::over(std::sync::Arc::new(object_store::memory::InMemory::new()), Path::default(), "az://lake");
+        let mut readable = given.clone();
+        readable.url_in_tables = "abfss://lake@shop/".to_owned();
+        for (store, name, expected) in
+            [(&given, "old", "az://lake"), (&readable, "old", "az://lake"), (&readable, "new", "abfss://lake@shop")]
+        {
+            let table = open_table(Folder::of(store, "c", name), KEY_VALUE, Default::default(), 0).await.unwrap();
+            assert_eq!(table.folder().url_of("x"), format!("{expected}/tables/c/{name}/x"));
+        }
     }
 }

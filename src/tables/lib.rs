@@ -5,7 +5,7 @@
 //! | `committer` | commits a topic's new records |
 //! | `fill` | from records to data files |
 //! | `values`, `router`, `classes` | from values to columns |
-//! | `compaction` | makes the log cleaner wait for the tables |
+//! | `holding` | makes compaction and retention wait for the tables |
 //! | `source` | the records, from this broker's logs or from other leaders |
 //! | `table` | one table, and how it changes |
 //! | `upkeep` | merges small files, and deletes old ones |
@@ -21,10 +21,10 @@ mod broker_tests;
 mod catalog;
 mod classes;
 mod committer;
-mod compaction;
 mod external_catalog;
 mod fill;
 mod folder;
+mod holding;
 mod router;
 mod source;
 mod table;
@@ -46,7 +46,7 @@ use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::Password;
 use strandline_config::{Key, Values, broker as broker_key, topic as key};
-use strandline_iceberg::metadata::Partitioning;
+use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_metadata::image::TopicImage;
 use strandline_metadata::{Image, ResourceType, plan};
 use strandline_metrics::samples::Samples;
@@ -87,7 +87,7 @@ pub struct Tables {
     network: OnceLock<Arc<Network>>,
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
-    progress: Mutex<compaction::Progress>,
+    progress: Mutex<holding::Progress>,
     /// One for each table that may be written at the same time.
     slots: Semaphore,
 }
@@ -146,7 +146,7 @@ impl Tables {
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
         if tables.store.is_some() {
-            tables.hold_compaction();
+            tables.hold_records();
         }
         Ok(tables)
     }
@@ -178,6 +178,17 @@ impl Tables {
     /// Returns the topics whose tables this broker commits.
     fn led(&self) -> Vec<Led> {
         self.broker.read(|image| image.topics().filter_map(|topic| self.led_in(image, topic)).collect())
+    }
+
+    /// Returns the newest metadata of a topic's table with its version; `None` if there is no table.
+    ///
+    /// # Errors
+    /// Also if the store has less than this broker has seen there.
+    async fn newest(&self, topic: Uuid, folder: &Folder) -> Result<Option<(u64, TableMetadata)>, TableError> {
+        match self.broker.store_checkpoint() {
+            Some(checkpoint) => checkpoint.checked(topic, folder.versions(), folder.newest()).await,
+            None => Ok(None),
+        }
     }
 
     /// Notes that a table has all records from before `now`.
@@ -232,7 +243,9 @@ impl Tables {
                 let name = folder_name(&led.name, led.id);
                 let bad =
                     (!led.drops_bad).then(|| Folder::of(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
-                let table = open_table(Folder::of(store, &self.node.cluster_id, &name), &led.mode, led.by, now).await?;
+                let folder = Folder::of(store, &self.node.cluster_id, &name);
+                self.newest(led.id, &folder).await?;
+                let table = open_table(folder, &led.mode, led.by, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
                 if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
@@ -255,6 +268,10 @@ impl Tables {
         };
         tables.continue_in(&led.mode);
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
+        if let Some(checkpoint) = self.broker.store_checkpoint() {
+            let (folder, version) = tables.version();
+            checkpoint.note(led.id, folder.versions(), version);
+        }
         self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
         tables.send_to_external(self, &led.name).await;
         Ok(is_full)

@@ -78,7 +78,7 @@ impl Table {
             Some(snapshot) => read_list(&folder.get(&snapshot.manifest_list).await?)?,
             None => Vec::new(),
         };
-        Ok(Some(Table { folder, version, metadata, manifests }))
+        Ok(Some(Table { folder: folder.of_existing(&metadata), version, metadata, manifests }))
     }
 
     /// Returns its current version and metadata.

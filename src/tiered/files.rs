@@ -32,6 +32,17 @@ const LONGEST_NAME: usize = 255;
 pub(super) const MORE: char = '+';
 /// How many old state files are kept. A late leader then finds its number taken.
 const KEPT_STATES: u64 = 8;
+/// The folders that Linux, Windows and macOS create at the top of a volume. Only the system may read them.
+const OF_VOLUME: [&str; 8] = [
+    "lost+found",
+    "$RECYCLE.BIN",
+    "System Volume Information",
+    ".DocumentRevisions-V100",
+    ".Spotlight-V100",
+    ".TemporaryItems",
+    ".Trashes",
+    ".fseventsd",
+];
 
 /// Why the store could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +59,9 @@ pub enum StoreError {
     /// An object has other bytes than were written.
     #[error("{0}")]
     Damaged(#[from] Damaged),
+    /// The store lacks what it had: it is another store, or an older copy.
+    #[error("{0}")]
+    Behind(String),
 }
 
 impl StoreError {
@@ -56,7 +70,7 @@ impl StoreError {
         match self {
             StoreError::Request(error) => matches!(error, Error::NotFound { .. }),
             StoreError::Shared(error) => error.is_missing(),
-            StoreError::Disk(_) | StoreError::Damaged(_) => false,
+            StoreError::Disk(_) | StoreError::Damaged(_) | StoreError::Behind(_) => false,
         }
     }
 }
@@ -204,7 +218,7 @@ impl Files {
         })
     }
 
-    /// Creates a state file. Returns whether it did, and the file has the highest number.
+    /// Creates a state file. Returns whether it did, and the file follows the one that had the highest number.
     ///
     /// # Errors
     /// [`StoreError`]. The file may exist.
@@ -225,6 +239,10 @@ impl Files {
             let numbers = self.state_numbers(partition).await?;
             if numbers.iter().max() != Some(&number) {
                 return Ok(false);
+            }
+            if number > 1 && !numbers.contains(&(number - 1)) {
+                // The volume of the store is gone, or the topic was deleted.
+                return self.delete(vec![partition.state(number)]).await.map(|()| false);
             }
             let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
             // What remains is deleted after the next write.
@@ -323,7 +341,7 @@ impl Files {
     /// [`StoreError`].
     pub async fn clusters(&self) -> Result<Vec<String>, StoreError> {
         let mut folders = self.folders(None).await?;
-        folders.retain(|folder| folder != TABLES);
+        folders.retain(|folder| folder != TABLES && !OF_VOLUME.contains(&folder.as_str()));
         Ok(folders)
     }
 

@@ -12,10 +12,13 @@
 //! | copy | a closed segment is stable and old enough |
 //!
 //! An object is deleted only after a state file without it was written, and this broker deletes a copied segment from its
-//! disk only after a state file with it was written ([`RemoteLogManager::copied_to`]).
+//! disk only after a state file with it was written ([`RemoteLogManager::copied_to`]). So a store that ends before the disk
+//! begins is not the right one, and gets no task ([`RemoteLogManager::lacking`]).
 //!
 //! Crash: after any step, the next leader loads the newest state file and continues. An object that no state names is
 //! found by its sweep.
+
+use std::ops::Range;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::leader_epoch::EpochEntry;
@@ -29,6 +32,8 @@ use super::state::{RemoteSegment, RemoteState, TopicInfo};
 pub struct Local {
     /// The first offset that can be read.
     pub log_start: Offset,
+    /// The first offset on the disk.
+    pub local_start: Offset,
     /// The log end offset.
     pub log_end: Offset,
     /// All records before it are committed, and their transactions are complete.
@@ -41,6 +46,8 @@ pub struct Local {
     pub tiering: Option<Tiering>,
     /// `retention.ms`, if old records are deleted.
     pub retention_ms: Option<i64>,
+    /// Records from this offset on are not deleted by their age.
+    pub expirable_to: Offset,
     /// `retention.bytes`, if old records are deleted.
     pub retention_bytes: Option<u64>,
     /// The topic.
@@ -74,6 +81,8 @@ pub enum Outcome {
     Loaded(Option<(u64, RemoteState)>),
     /// The state file was created, and its number is the highest.
     Written,
+    /// The state file does not follow the newest one in the store.
+    Rejected,
     /// The objects of the partition.
     Swept(Vec<String>),
     /// The objects do not exist any more, or another life of the topic uses them.
@@ -153,9 +162,15 @@ impl RemoteLogManager {
         !self.has_diverged
     }
 
+    /// Returns the offsets that are neither in the store nor on the disk, although no policy has deleted them.
+    pub fn lacking(&self, local: &Local) -> Option<Range<Offset>> {
+        let state = self.state().filter(|_| local.tiering.is_some())?;
+        Some(state.reach().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
+    }
+
     /// Returns the next task; `None` if there is nothing to do until the log or the time changes.
     pub fn next(&self, local: &Local, now: Timestamp) -> Option<Task> {
-        if self.is_fenced || self.has_diverged {
+        if self.is_fenced || self.has_diverged || self.lacking(local).is_some() {
             return None;
         }
         let Some((number, state)) = &self.known else { return Some(Task::Load) };
@@ -202,6 +217,8 @@ impl RemoteLogManager {
                 self.left.clear();
                 self.known = Some((*number, state.clone()));
             }
+            // The last upload may have gone to another store. If it is in this one, the next sweep finds it.
+            (Task::Write { .. }, Outcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
             // The file may exist: with this content, or with that of another leader.
             (Task::Write { .. }, _) => self.known = None,
             (Task::Sweep, Outcome::Swept(objects)) => {
@@ -287,7 +304,8 @@ fn log_start(state: &RemoteState, local: &Local, now: Timestamp) -> Offset {
             continue;
         }
         let is_old = local.retention_ms.is_some_and(|limit| now.saturating_sub(*newest) > limit);
-        if *end > local.last_stable || !(is_old || (excess >= *bytes && *end < local.log_end)) {
+        let has_expired = is_old && *end <= local.expirable_to;
+        if *end > local.last_stable || !(has_expired || (excess >= *bytes && *end < local.log_end)) {
             break;
         }
         excess = excess.saturating_sub(*bytes);

@@ -143,6 +143,11 @@ impl RemoteState {
         self.segments.last().map(|segment| segment.end)
     }
 
+    /// Returns the offset up to which records were uploaded or deleted.
+    pub fn reach(&self) -> Offset {
+        self.end().unwrap_or(0).max(self.log_start)
+    }
+
     /// Returns the index of the segment with the first record at or after `offset`.
     pub fn find(&self, offset: Offset) -> Option<usize> {
         let index = self.segments.partition_point(|segment| segment.end <= offset);

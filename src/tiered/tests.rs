@@ -85,12 +85,14 @@ impl World {
         }
         Local {
             log_start: broker.log_start,
+            local_start: broker.start.max(broker.log_start),
             log_end: self.end,
             last_stable: self.end,
             epochs: self.epochs.clone(),
             segments,
             tiering: Some(Tiering { copy_lag_ms: Some(0), ..Tiering::default() }),
             retention_ms: None,
+            expirable_to: Offset::MAX,
             retention_bytes: self.retention,
             topic: TopicInfo::default(),
         }
@@ -105,7 +107,7 @@ impl World {
             Task::Load => Outcome::Loaded(self.store.newest()),
             Task::Write { number, state } => match self.store.create(*number, state) {
                 true => Outcome::Written,
-                false => Outcome::Failed(None),
+                false => Outcome::Rejected,
             },
             Task::Sweep => Outcome::Swept(self.store.objects.iter().cloned().collect()),
             Task::Delete(objects) => {
@@ -138,7 +140,7 @@ impl World {
             _ if fate == 2 => Outcome::Failed(None),
             outcome => outcome,
         };
-        let has_failed = matches!(outcome, Outcome::Failed(_));
+        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Rejected);
         let broker = &mut self.brokers[index];
         broker.manager.done(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
@@ -258,6 +260,39 @@ fn a_topic_that_is_no_longer_tiered_loses_its_objects() {
     assert_eq!(manager.next(&local, NOW), Some(Task::Delete(state.garbage.clone())));
     manager.done(&Task::Delete(state.garbage), Outcome::Deleted);
     assert_eq!(manager.next(&local, NOW), None);
+}
+
+#[test]
+fn a_store_that_ends_before_the_disk_begins_gets_no_task() {
+    let mut world = World::new(None);
+    world.end = 14;
+    world.brokers[0].ends = vec![4];
+    while world.step(0, 0) {}
+    let older = world.store.newest();
+    world.brokers[0].ends.push(8);
+    while world.step(0, 0) {}
+    world.brokers[0].ends.push(12);
+    for (found, lacking) in [(None, 0..8), (older, 4..8)] {
+        let (mut manager, local) = (RemoteLogManager::new(2), world.local(0));
+        manager.done(&Task::Load, Outcome::Loaded(found));
+        assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
+        assert!(manager.next(&Local { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
+    }
+}
+
+#[test]
+fn only_retention_by_size_passes_the_limit_of_a_table() {
+    let mut world = World::new(None);
+    world.end = 10;
+    world.brokers[0].ends = vec![4, 8];
+    while world.step(0, 0) {}
+    for (retention_bytes, expected) in [(None, 4), (Some(1), 8)] {
+        let local = Local { retention_ms: Some(1), expirable_to: 7, retention_bytes, ..world.local(0) };
+        let Some(Task::Write { state, .. }) = world.brokers[0].manager.next(&local, NOW + 2) else {
+            panic!("no write")
+        };
+        assert_eq!(state.log_start, expected);
+    }
 }
 
 #[test]

@@ -93,11 +93,6 @@ impl Life {
     }
 }
 
-/// Returns the offset up to which a life has uploaded or deleted the records of a partition.
-fn reach(state: &RemoteState) -> Offset {
-    state.end().unwrap_or(0).max(state.log_start)
-}
-
 /// Compares a restored life with an origin. `shared` has the offsets before which both had the same records. Returns what
 /// only the origin has in the store, and whether the restored life can be taken all the same.
 fn passed_over(
@@ -109,7 +104,7 @@ fn passed_over(
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
         let parted = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let (from, to) = (own.get(index).map_or(0, reach).max(state.log_start), end.min(parted));
+        let (from, to) = (own.get(index).map_or(0, RemoteState::reach).max(state.log_start), end.min(parted));
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
@@ -118,7 +113,7 @@ fn passed_over(
             later = Some(format!("lacks the origin's offsets {parted} to {} of {topic}-{index}", end - 1));
         }
     }
-    let has_gone_on = own.iter().any(|(index, state)| shared.get(index).is_some_and(|parted| reach(state) > *parted));
+    let has_gone_on = own.iter().any(|(index, state)| shared.get(index).is_some_and(|parted| state.reach() > *parted));
     later.map(|later| (later, has_gone_on))
 }
 

@@ -34,7 +34,7 @@ use super::loading::{LOAD, LoadError, MAX_BATCH, replay_log};
 use super::shard::{self, BuildError, batch};
 use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
 
-pub use positions::{GroupPositions, write_positions};
+pub use positions::{GroupPositions, expiring_groups, write_positions};
 
 /// How many files stay open.
 const MAX_OPEN_FILES: usize = 64;
@@ -97,6 +97,8 @@ pub struct AsOf {
     /// The last offsets that groups have committed later, which a group without earlier ones gets. `None` if they belong to
     /// a transaction, whose records were removed too.
     pub later: BTreeMap<(String, TopicPartition), Option<Offset>>,
+    /// The highest offset that each group has committed at any time, also in a transaction.
+    pub highest: BTreeMap<(String, TopicPartition), Offset>,
 }
 
 impl AsOf {
@@ -106,24 +108,25 @@ impl AsOf {
         topic != SHARE_STATE.name
     }
 
-    /// Adds the offsets that a log of the offsets topic has from `offset` on, before they are removed.
+    /// Adds the offsets in a log of the offsets topic, before those from `cut` on are removed.
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn add_later(
+    pub fn add_offsets(
         &mut self,
         partition: &TopicPartition,
         reader: &LogReader,
-        offset: Offset,
+        cut: Offset,
     ) -> Result<(), SettleError> {
         if partition.topic != OFFSETS.name {
             return Ok(());
         }
-        self.read_later(reader, offset)
+        self.read_offsets(reader, cut)
             .map_err(|error| SettleError::Load { partition: partition.clone(), problem: error.to_string() })
     }
 
-    fn read_later(&mut self, reader: &LogReader, mut offset: Offset) -> Result<(), LoadError> {
+    fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), LoadError> {
+        let mut offset = reader.log_start_offset();
         while offset < reader.log_end_offset() {
             let records = reader.read(offset, LOAD, Offset::MAX, true).map_err(FetchError::from)?.records;
             if records.is_empty() {
@@ -139,8 +142,13 @@ impl AsOf {
                     if let Ok(Some(Record::Offset { group_id, topic, partition, value })) =
                         Record::decode(Bytes::copy_from_slice(key), value)
                     {
-                        let plain = value.filter(|_| !batch.is_transactional()).map(|committed| committed.offset);
-                        self.later.insert((group_id, TopicPartition::new(topic, partition)), plain);
+                        let (key, committed) =
+                            ((group_id, TopicPartition::new(topic, partition)), value.map(|it| it.offset));
+                        let highest = self.highest.entry(key.clone()).or_default();
+                        *highest = committed.map_or(*highest, |committed| committed.max(*highest));
+                        if batch.next_offset() > cut {
+                            self.later.insert(key, committed.filter(|_| !batch.is_transactional()));
+                        }
                     }
                 }
             }

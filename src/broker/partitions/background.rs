@@ -84,8 +84,9 @@ impl Partitions {
         self.replicas.enforce_retention(self.node.clock.now());
     }
 
-    /// Unlinks the removed files whose delay is over, and saves log start offsets that have moved.
+    /// Unlinks the removed files whose delay is over, and saves log start offsets and the numbers in the object store.
     fn tidy(&self) {
+        self.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
         self.replicas.empty_trash(self.node.clock.now());
         if let Err(error) = self.replicas.checkpoint_log_starts() {
             tracing::warn!(%error, "could not write a checkpoint");

@@ -30,6 +30,8 @@ pub struct Partitions {
     pub(super) replicas: Arc<ReplicaManager>,
     /// The remote segments in the object store, if there is one (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
+    /// What this broker has seen in the object store, if there is one (`object.store.url`).
+    pub(super) store_checkpoint: Option<Arc<crate::StoreCheckpoint>>,
 }
 
 impl Partitions {

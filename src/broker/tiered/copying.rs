@@ -77,12 +77,14 @@ pub fn examined(
         let LogConfig { tiered: tiering, retention_ms, retention_bytes, delete, .. } = *log.config();
         Ok(Local {
             log_start: log.log_start_offset(),
+            local_start: partition.local_log_start_offset(),
             log_end: log.log_end_offset(),
             last_stable,
             epochs: log.leader_epochs().entries().to_vec(),
             segments: log.segment_infos(now)?,
             tiering,
             retention_ms: retention_ms.filter(|_| delete),
+            expirable_to: Offset::MAX,
             retention_bytes: retention_bytes.filter(|_| delete),
             topic,
         })
@@ -94,12 +96,8 @@ pub fn examined(
 pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     let (Some(state), Some(copied_to)) = (manager.state(), manager.copied_to()) else { return };
     partition.with_log(|log| log.set_copied_to(copied_to));
-    // What is neither in the store nor on this disk was deleted. A killed leader may have forgotten that.
-    let local_start = partition.local_log_start_offset();
-    let first_kept = state.segments.first().map_or(local_start, |segment| segment.start.min(local_start));
-    let log_start = state.log_start.max(first_kept);
-    if log_start > partition.log_start_offset()
-        && let Err(code) = partition.delete_records(log_start)
+    if state.log_start > partition.log_start_offset()
+        && let Err(code) = partition.delete_records(state.log_start)
     {
         tracing::debug!(partition = %partition.id(), %code, "could not move the log start offset");
     }
@@ -114,7 +112,7 @@ impl RemoteSegments {
                 let work = async {
                     // The reason of a failure is in the log, and the next round tries again.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        old.work_on(&partition, &turn).await;
+                        old.work_on(&partitions, &partition, &turn).await;
                     }
                 };
                 old.node.shutdown.unless_begun(work).await;
@@ -126,10 +124,10 @@ impl RemoteSegments {
             if !is_tiered && !must_go {
                 continue;
             }
-            let (old, turn) = (self.clone(), Mutex::new(Some(self.node.clock.busy())));
+            let (old, partitions, turn) = (self.clone(), partitions.clone(), Mutex::new(Some(self.node.clock.busy())));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = old.work_on(&partition, &turn) => {}
+                    () = old.work_on(&partitions, &partition, &turn) => {}
                     () = old.node.shutdown.begun() => {}
                 }
             });
@@ -160,7 +158,7 @@ impl RemoteSegments {
             .read(|image| configured(image) && plan::topic_values(image, &self.node.values(), topic).0.get(key))
     }
 
-    async fn work_on(&self, partition: &Arc<Partition>, turn: &Mutex<Option<Turn>>) {
+    async fn work_on(&self, partitions: &Partitions, partition: &Arc<Partition>, turn: &Mutex<Option<Turn>>) {
         if !partition.is_leader() {
             return self.learn_copied(partition).await;
         }
@@ -177,16 +175,31 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local(partition, manager.stored_end(), now).await {
-                Some(Ok(local)) => local,
+                Some(Ok(local)) => Local { expirable_to: partitions.replicas.removable(partition), ..local },
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
                     return;
                 }
                 None => return,
             };
+            if let Some(lacking) = manager.lacking(&local) {
+                let TopicPartition { topic, partition: index } = partition.id();
+                tracing::error!(
+                    partition = %partition.id(),
+                    "the object store lacks the offsets {} to {}, which have left this disk, so no segment is uploaded or \
+                     deleted: mount the volume of the store, or correct object.store.url. If they are lost for good, run \
+                     `strandline topics delete-records {topic} --partition {index} --before {}`",
+                    lacking.start,
+                    lacking.end - 1,
+                    lacking.end
+                );
+                // The next round reads the store again.
+                *manager = RemoteLogManager::new(manager.epoch());
+                return;
+            }
             let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.carry_out(partition, &task, turn).await;
-            let has_failed = matches!(outcome, Outcome::Failed(_));
+            let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Rejected);
             manager.done(&task, outcome);
             if task == Task::Load && !manager.check(&local) {
                 tracing::error!(
@@ -273,9 +286,12 @@ impl RemoteSegments {
                 Ok(found) => Outcome::Loaded(Some(found)),
                 Err(error) => failed("read the state of a partition", &error),
             },
-            Task::Write { number, state } => match self.files.create_state(&name, *number, state).await {
+            Task::Write { number, state } => match self.write(&name, *number, state).await {
                 Ok(true) => Outcome::Written,
-                Ok(false) => failed("write the state of a partition", &"another broker has written it"),
+                Ok(false) => {
+                    failed("write the state of a partition", &"its newest state there is not the known one");
+                    Outcome::Rejected
+                }
                 Err(error) => failed("write the state of a partition", &error),
             },
             Task::Sweep => match self.files.list(&name.to_string()).await {
@@ -302,6 +318,19 @@ impl RemoteSegments {
                 }
             },
         }
+    }
+
+    /// Creates a state file. Returns whether it follows the newest one.
+    async fn write(&self, name: &PartitionName, number: u64, state: &RemoteState) -> Result<bool, StoreError> {
+        // The first file has no predecessor that shows the store to be the right one.
+        if number <= 1 {
+            self.checkpoint.confirm().await?;
+        }
+        let is_created = self.files.create_state(name, number, state).await?;
+        if is_created {
+            self.checkpoint.note(name.topic_id, &name.states(), number);
+        }
+        Ok(is_created)
     }
 
     /// Returns the newest state of a partition, or the one from which its first state follows.

@@ -63,7 +63,11 @@ impl RemoteSegments {
     pub(super) async fn delete_topics(&self) {
         let folders: Vec<String> = self.deleted.folders.lock().iter().cloned().collect();
         for folder in folders {
-            let deleted = self.files.delete_life(&folder).await;
+            // Another store lacks the folder too.
+            let deleted = match self.checkpoint.confirm().await {
+                Ok(()) => self.files.delete_life(&folder).await,
+                Err(error) => Err(error),
+            };
             if !matches!(deleted, Ok(0)) {
                 self.traffic.count(&folder, Direction::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }

@@ -36,6 +36,7 @@ use strandline_tiered::{Files, RemoteLogManager, RemoteState};
 
 use super::metadata::ClusterMetadata;
 use super::node::Node;
+use super::store_checkpoint::StoreCheckpoint;
 
 pub(super) use copying::start;
 #[cfg(feature = "test-util")]
@@ -59,6 +60,7 @@ pub(super) struct RemoteSegments {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     files: Files,
+    checkpoint: Arc<StoreCheckpoint>,
     cache: SegmentCache,
     traffic: Arc<Traffic>,
     states: Arc<States>,
@@ -123,7 +125,7 @@ impl RemoteSegments {
     pub(super) fn new(
         node: Arc<Node>,
         metadata: Arc<ClusterMetadata>,
-        store: Store,
+        (store, checkpoint): (Store, Arc<StoreCheckpoint>),
         (fs, dir): (SharedFs, std::path::PathBuf),
     ) -> RemoteSegments {
         let (files, values) = (Files::new(store), node.values());
@@ -140,7 +142,8 @@ impl RemoteSegments {
         RemoteSegments {
             cache,
             traffic,
-            states: States::new(node.clone(), metadata.clone(), files.clone()),
+            states: States::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
+            checkpoint,
             managers: Mutex::default(),
             starts: Mutex::default(),
             topics_at_start: metadata.read(|image| image.topics().map(|topic| topic.id).collect()),

@@ -72,13 +72,26 @@ impl RemoteSegments {
         Duration::from_millis(u64::try_from(self.node.values().get(key::REMOTE_FETCH_MAX_WAIT_MS)).unwrap_or(0))
     }
 
-    async fn read(&self, partition: &Partition, wanted: RemoteFetch) -> Result<Option<RemoteRecords>, StoreError> {
-        let has = |state: &RemoteState| state.end().is_some_and(|end| end > wanted.offset);
+    /// Returns a state of a partition that has its records before `end`, as far as they were not deleted.
+    ///
+    /// # Errors
+    /// [`StoreError::Behind`] if the store lacks them. A client must not take that for a deletion, and skip them.
+    async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteState>, StoreError> {
+        let has = |state: &RemoteState| state.reach().max(partition.log_start_offset()) >= end;
         let state = self.states.get(partition, has).await?;
+        match has(&state) {
+            true => Ok(state),
+            false => Err(StoreError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach()))),
+        }
+    }
+
+    async fn read(&self, partition: &Partition, wanted: RemoteFetch) -> Result<Option<RemoteRecords>, StoreError> {
+        let state = self.state_up_to(partition, wanted.offset.saturating_add(1)).await?;
         match self.read_in(&state, partition, wanted).await {
             // Retention may have deleted the segment since this replica read the state.
             Err(error) if error.is_missing() => {
-                let state = self.states.get(partition, |_| false).await?;
+                self.states.get(partition, |_| false).await?;
+                let state = self.state_up_to(partition, wanted.offset.saturating_add(1)).await?;
                 self.read_in(&state, partition, wanted).await
             }
             read => read,
@@ -120,7 +133,7 @@ impl RemoteSegments {
         look: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, StoreError>,
     ) -> Result<T, ErrorCode> {
         let found = async {
-            let state = self.states.get(partition, |_| true).await?;
+            let state = self.state_up_to(partition, partition.local_log_start_offset()).await?;
             look(RemoteLog { state: &state, reader: &self.cache }).await
         };
         tokio::select! {

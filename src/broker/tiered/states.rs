@@ -14,6 +14,7 @@ use strandline_tiered::{Files, PartitionName, RemoteState, StoreError};
 
 use super::loading::{self, Loading};
 use super::{Key, key_of};
+use crate::StoreCheckpoint;
 use crate::metadata::ClusterMetadata;
 use crate::node::Node;
 
@@ -22,6 +23,7 @@ pub(super) struct States {
     node: Arc<Node>,
     metadata: Arc<ClusterMetadata>,
     files: Files,
+    checkpoint: Arc<StoreCheckpoint>,
     entries: Mutex<HashMap<Key, Entry>>,
 }
 
@@ -34,8 +36,13 @@ struct Entry {
 }
 
 impl States {
-    pub(super) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, files: Files) -> Arc<States> {
-        Arc::new(States { node, metadata, files, entries: Mutex::default() })
+    pub(super) fn new(
+        node: Arc<Node>,
+        metadata: Arc<ClusterMetadata>,
+        files: Files,
+        checkpoint: Arc<StoreCheckpoint>,
+    ) -> Arc<States> {
+        Arc::new(States { node, metadata, files, checkpoint, entries: Mutex::default() })
     }
 
     /// Returns the folder of a partition in the store.
@@ -103,11 +110,27 @@ impl States {
     /// Reads the newest state file of a partition, and returns it with its number. A forked or restored topic that has none
     /// gets its first one.
     pub(super) async fn newest(&self, name: &PartitionName) -> Result<Option<(u64, RemoteState)>, StoreError> {
-        if let Some(found) = self.files.newest_state(name).await? {
+        let folder = name.states();
+        if let Some(found) = self.checkpoint.checked(name.topic_id, &folder, self.files.newest_state(name)).await? {
             return Ok(Some(found));
         }
         let origin = |image: &Image| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
         let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
-        self.files.adopt(name, &origin, false).await.map(Some)
+        // A restored topic needs these records. If its first state lacked them, so would all later ones.
+        let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);
+        if let Some(end) = needed
+            && self.files.inherited(name, &origin, false).await?.reach() == 0
+        {
+            return Err(StoreError::Behind(format!(
+                "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the volume of the store, \
+                 or correct object.store.url. If they are lost for good, delete the topic's config remote.log.restore.from",
+                self.files.url(),
+                origin.folder,
+                name.partition
+            )));
+        }
+        let (number, state) = self.files.adopt(name, &origin, false).await?;
+        self.checkpoint.note(name.topic_id, &folder, number);
+        Ok(Some((number, state)))
     }
 }

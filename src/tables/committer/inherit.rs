@@ -58,7 +58,7 @@ impl TopicTables {
     ) -> Result<()> {
         let Some((origin, from, earlier)) = newest_table(store, origin).await? else {
             let table = self.table.folder().url();
-            tracing::info!(table, "the store has no table of the origin: this one begins with the topic's records");
+            tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
         let (modes, mode, undone) = (Modes::of(&earlier.metadata), self.full_mode(mode), &origin.undone);

@@ -211,6 +211,26 @@ fn create(image: &mut Image, topic: &InternalTopic, node: NodeId, values: &Value
     configs.try_for_each(|(name, value)| image.set_config((ResourceType::Topic, topic.name), name, Some(&value)))
 }
 
+/// Returns the groups of a settled copy whose offsets a broker deletes at its first check, because they have expired.
+///
+/// # Errors
+/// The logs cannot be read.
+pub fn expiring_groups(
+    fs: &SharedFs,
+    root: &Path,
+    image: &Image,
+    values: &Values,
+    now: Timestamp,
+) -> Result<Vec<String>, SettleError> {
+    let (mut settling, mut groups) = (Settling::new(fs.clone(), root, image, now), Vec::new());
+    for index in 0..settling.count(&OFFSETS) {
+        let shard = settling.replayed::<GroupShard>(&TopicPartition::new(OFFSETS.name, index), Offset::MAX, values)?;
+        groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
+    }
+    groups.sort_unstable();
+    settling.close().map(|_| groups)
+}
+
 /// Creates the internal topics for groups in a copy that has none, and writes these positions to them. Returns the ends of
 /// their partitions.
 ///

@@ -1,0 +1,137 @@
+//! Keeps compaction and `retention.ms` from removing records that are not in their topic's table yet.
+//!
+//! Every broker cleans its own replicas, and any of them may become the leader that the table is read from. So each
+//! broker reads the table's offsets from the store. If a table makes no progress for a day, they stop waiting, and
+//! `retention.bytes` never waits: the log would fill the disk.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use strandline_common::clock::Turn;
+use strandline_common::ids::{Offset, Timestamp, Uuid};
+use strandline_config::topic as key;
+use strandline_metadata::image::TopicImage;
+use strandline_replica::Partition;
+
+use super::folder::Folder;
+use super::{Tables, folder_name};
+
+/// How often the offsets of tables that other brokers commit are read.
+const READ: Duration = Duration::from_secs(30);
+/// How long a partition waits for a table that makes no progress, besides `iceberg.target.lag.ms`, in milliseconds.
+const PATIENCE: Timestamp = 24 * 3_600_000;
+/// How long it waits after it has found the table overdue. The clock may have jumped, so that the table had no turn yet.
+const GRACE: Timestamp = 60_000;
+
+/// How far the tables have read.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The next offset of each partition, by the id of the topic.
+    offsets: HashMap<Uuid, BTreeMap<i32, Offset>>,
+    /// The partitions with records that their table lacks.
+    waits: HashMap<(Uuid, i32), Wait>,
+}
+
+/// A partition's wait for its table to pass an offset.
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    next: Offset,
+    until: Timestamp,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Patience,
+    Grace,
+    Over,
+}
+
+impl Wait {
+    /// Moves on to the next stage if it is due. Returns whether that has ended the wait.
+    fn advance(&mut self, now: Timestamp) -> bool {
+        if now < self.until || self.stage == Stage::Over {
+            return false;
+        }
+        self.until = now.saturating_add(GRACE);
+        self.stage = if self.stage == Stage::Patience { Stage::Grace } else { Stage::Over };
+        self.stage == Stage::Over
+    }
+}
+
+impl Tables {
+    /// Makes compaction and retention wait for the tables.
+    pub(super) fn hold_records(self: &Arc<Tables>) {
+        let tables = Arc::downgrade(self);
+        let limit = move |partition: &Partition| tables.upgrade().map_or(0, |tables| tables.removable(partition));
+        self.broker.limit_removal(limit);
+    }
+
+    /// Notes the offsets that a table has committed.
+    pub(super) fn note_offsets(&self, topic: Uuid, offsets: BTreeMap<i32, Offset>) {
+        self.progress.lock().offsets.insert(topic, offsets);
+    }
+
+    /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
+    fn removable(&self, partition: &Partition) -> Offset {
+        let (id, name) = (partition.topic_id(), partition.id());
+        let Some(values) = self.broker.read(|image| self.values(image, &name.topic)) else { return Offset::MAX };
+        let (now, start, end) = (self.node.clock.now(), partition.log_start_offset(), partition.last_stable_offset());
+        let mut progress = self.progress.lock();
+        let next = progress.offsets.get(&id).and_then(|offsets| offsets.get(&name.partition)).copied().unwrap_or(0);
+        if next.max(start) >= end {
+            progress.waits.remove(&(id, name.partition));
+            return next.max(start);
+        }
+        let until = now.saturating_add(PATIENCE).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
+        let new = Wait { next, until, stage: Stage::Patience };
+        let wait = progress.waits.entry((id, name.partition)).or_insert(new);
+        if wait.next != next {
+            *wait = new;
+        }
+        if wait.advance(now) {
+            tracing::warn!(
+                partition = %name,
+                next,
+                "the table has made no progress for a day: compaction and retention may remove records that it lacks"
+            );
+        }
+        if wait.stage == Stage::Over { Offset::MAX } else { next }
+    }
+
+    /// Reads the offsets of the tables that other brokers commit, until this one stops.
+    pub(super) async fn follow_offsets(self: Arc<Tables>, mut turn: Turn) {
+        let Some(store) = &self.store else { return };
+        loop {
+            let next = self.node.clock.turn(READ);
+            drop(turn);
+            turn = tokio::select! {
+                turn = next => turn,
+                () = self.node.shutdown.begun() => return,
+            };
+            let is_here = |topic: &&TopicImage| topic.partitions.iter().any(|it| it.replicas.contains(&self.node.id));
+            let topics: HashMap<Uuid, String> = self.broker.read(|image| {
+                let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
+                tables.filter(is_here).map(|topic| (topic.id, topic.name.clone())).collect()
+            });
+            self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
+            self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));
+            for (id, name) in topics {
+                if self.running.lock().contains_key(&id) {
+                    continue;
+                }
+                let folder = Folder::of(store, &self.node.cluster_id, &folder_name(&name, id));
+                match self.node.shutdown.unless_begun(self.newest(id, &folder)).await {
+                    None => return,
+                    Some(Ok(newest)) => {
+                        self.note_offsets(id, newest.map(|(_, table)| table.offsets()).unwrap_or_default())
+                    }
+                    Some(Err(error)) => {
+                        tracing::warn!(topic = name, %error, "could not read a table: compaction and retention wait for it")
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+"""A store that lacks what the brokers have put there is a reason to wait, and never one to delete."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from pyiceberg.exceptions import ServiceUnavailableError
+
+import strandline as sl
+from support.backups import TIERED, run, segments, settings, table, tier
+from support.waiting import until
+
+TABLE = {"iceberg.mode": "key_value"}
+CHECKPOINT = "object-store-checkpoint"
+
+
+def send(cluster: sl.Cluster, value: str, topic: str = "orders") -> None:
+    with cluster.producer() as producer:
+        producer.send(topic, value, timestamp=cluster.clock.timestamp)
+    tier(cluster)
+
+
+def values(cluster: sl.Cluster, topic: str = "orders") -> list[bytes]:
+    with cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
+        return [message.value for message in consumer]
+
+
+def test_a_store_that_is_lost_for_good_is_given_up_in_two_steps(tmp_path: Path) -> None:
+    data, store = tmp_path / "data", tmp_path / "store"
+    with sl.Cluster(data, **settings(store)) as cluster:
+        cluster.create_topic("orders", config=TIERED | TABLE)
+        send(cluster, "lost")
+    shutil.rmtree(store)
+    with sl.Cluster(data, **settings(store)) as cluster:
+        cluster.create_topic("new", config=TIERED | TABLE)
+        send(cluster, "new", "new")
+        send(cluster, "kept")
+        with pytest.raises(ServiceUnavailableError, match=f"remove .*{CHECKPOINT}"):
+            table(cluster, "orders")
+        with pytest.raises(sl.errors.KafkaStorageError, match="lacks the offsets 0 to 0"):
+            cluster.fork()
+        # Otherwise the table would wait for the lost record, and hold up the clock.
+        cluster.admin().alter_configs(topic="orders", set={"iceberg.mode": "disabled"})
+    assert not list(store.iterdir())
+    (data / CHECKPOINT).unlink()
+    # A data dir of a release without that file is in this state too.
+    with sl.Cluster(data, **settings(store)) as cluster:
+        tier(cluster)
+        assert cluster.topic("orders").earliest_offsets() == [0]
+        assert not list(store.glob("*/orders-*/0"))
+        cluster.admin().delete_records({("orders", 0): 1})
+        cluster.admin().alter_configs(topic="orders", set=TABLE)
+        tier(cluster)
+        assert cluster.topic("orders").local_size == 0
+        assert values(cluster) == table(cluster, "orders")["value"].to_pylist() == [b"kept"]
+
+
+def test_a_topic_that_is_restored_from_another_store_waits_for_its_records(tmp_path: Path) -> None:
+    store, wrong = tmp_path / "store", tmp_path / "wrong"
+    with sl.Cluster(**settings(store)) as cluster:
+        cluster.create_topic("orders", config=TIERED)
+        send(cluster, "saved")
+    with sl.Cluster(tmp_path / "data", **settings(wrong)) as cluster:
+        impatient = tmp_path / "impatient.properties"
+        impatient.write_text("default.api.timeout.ms=1000\nrequest.timeout.ms=1000\n")
+        arguments = ("--store", store, "-b", cluster.bootstrap_servers, "--command-config", impatient)
+        assert run("topics", "restore", *arguments, check=False).returncode
+    with sl.Cluster(tmp_path / "data", **settings(store)) as cluster:
+        send(cluster, "new")
+        assert values(cluster) == [b"saved", b"new"]
+
+
+def test_the_folders_of_a_volume_are_no_clusters(tmp_path: Path) -> None:
+    with sl.Cluster(**settings(tmp_path)) as cluster:
+        cluster.create_topic("orders", config=TIERED)
+        send(cluster, "saved")
+        # Root may read every folder, so this one is made unreadable by a damaged state.
+        (topic,) = tmp_path.glob("*/orders-*")
+        damaged = tmp_path / "lost+found" / topic.name / "0" / "state" / "1"
+        damaged.parent.mkdir(parents=True)
+        damaged.touch()
+        assert sl.open_log(tmp_path).topics() == ["orders"]
+        cluster.topic("orders").delete()
+        tier(cluster)
+    assert not segments(tmp_path)
+
+
+@pytest.mark.parametrize("config", [{}, {"remote.storage.enable": True}], ids=["local", "tiered"])
+def test_retention_waits_a_day_for_a_table(tmp_path: Path, config: dict[str, object]) -> None:
+    with sl.Cluster(**settings(tmp_path)) as cluster:
+        topic = cluster.create_topic("orders", config=TABLE | config | {"retention.ms": 60_000})
+        send(cluster, "in the table")
+        assert topic.earliest_offsets() == [1]
+        (versions,) = tmp_path.glob("tables/*/*/metadata")
+        versions.rename(tmp_path / "tables" / "away")
+        send(cluster, "waiting")
+        cluster.clock.advance("23h")
+        tier(cluster)
+        assert topic.earliest_offsets() == [1]
+        cluster.clock.advance("1h")
+        tier(cluster)
+        assert topic.earliest_offsets() == [2]
+
+
+@pytest.mark.filterwarnings("ignore:a record for topic")
+def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
+    with sl.Cluster(brokers=2, iceberg=True, clock="manual", log_retention_check_interval_ms=1000) as cluster:
+        topic = cluster.create_topic("orders", partitions=2, replication_factor=1, config=TABLE)
+        with cluster.producer() as producer:
+            for partition in (0, 1):
+                producer.send("orders", "old", partition=partition, timestamp=1_600_000_000_000)
+
+        def is_deleted() -> bool:
+            cluster.clock.advance("2s")
+            return topic.earliest_offsets() == [1, 1]
+
+        until("retention has deleted the records", is_deleted)
+        assert table(cluster, "orders").num_rows == 2
