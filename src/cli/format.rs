@@ -189,7 +189,7 @@ fn itself(values: &Values) -> Result<Voter, Failure> {
 
 /// Parses MECHANISM=[name=USER,password=PASSWORD] with Kafka's other options: salt and saltedpassword in base64, and
 /// iterations.
-fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
+pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     let fail = |problem: &str| {
         let example = "SCRAM-SHA-256=[name=alice,password=alice-secret]";
         // The text has a password.

@@ -10,11 +10,12 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_admin::configs::Resource;
 use strandline_admin::topics::NewTopic;
+use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::TopicPartition;
 use strandline_config::topic as key;
 use strandline_network::offsets::LATEST;
-use strandline_snapshot::origin_in_store;
+use strandline_snapshot::{expired_records, origin_in_store};
 use strandline_store::Options;
 use strandline_tiered::topics::{StoredTopic, StoredTopics};
 
@@ -83,6 +84,15 @@ fn keep_retention(new: &mut NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&
     notes
 }
 
+/// Returns a sentence if the retention of a restored topic deletes records at once.
+fn expired(new: &NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
+    let name = key::RETENTION_MS.name();
+    let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |own| own.parse().ok())?;
+    let oldest =
+        topic.partitions.values().filter_map(|state| state.segments.first()).map(|first| first.max_timestamp).min()?;
+    (0..SystemClock::shared().now().saturating_sub(oldest)).contains(&limit).then(|| expired_records(&new.name, limit))
+}
+
 #[derive(Debug, Args)]
 pub(super) struct Restore {
     /// The topics [default: all in the store]
@@ -110,7 +120,9 @@ impl Restore {
             };
             topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             let mut new = self.new_topic(&name, &topic);
-            notes.insert(name.clone(), keep_retention(&mut new, &topic, &defaults));
+            let mut sentences = keep_retention(&mut new, &topic, &defaults);
+            sentences.extend(expired(&new, &topic, &defaults));
+            notes.insert(name.clone(), sentences);
             topics.push(new);
             found.insert(name, topic);
         }
@@ -128,6 +140,12 @@ impl Restore {
             }
         });
         table.write_rows(output, json)?;
+        if !restored.is_empty() {
+            eprintln!(
+                "strandline: the store has no later records, no offsets of groups, no ACLs and no schemas: if values have schema \
+                 ids, restore the registry before a new schema gets one of them"
+            );
+        }
         // A leader responds when it has recorded in the store that it uses the segments.
         admin.list_offsets(&restored).await?;
         done

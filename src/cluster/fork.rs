@@ -78,6 +78,7 @@ impl LocalCluster {
         };
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
         let files = Files::new(store.map_err(TopicsError::from)?);
+        copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id()?).await?;
         // This cluster may have been restored so recently that it has no states of its own.
         copy.share_remote_segments(&files, &self.cluster_id()?, false).await?;
         Ok(Some(files))

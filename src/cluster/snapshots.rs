@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use strandline_config::{Values, broker as key, rules};
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
+use strandline_config::{Values, rules};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::shared_offsets;
 use strandline_snapshot::{self as snapshot, CopyError, Manifest, RestoreOptions, Restored, is_archive};
@@ -75,8 +75,8 @@ impl LocalCluster {
 }
 
 impl BrokerSettings {
-    /// Makes the data dir `to` of a snapshot, for a new cluster of `brokers` with these settings. With `as_of` it has only
-    /// what was there at that moment. `is_final` is set if the cluster will start with exactly these settings.
+    /// Makes the data dir `to` of a snapshot, for a new cluster with these settings. It has `brokers` nodes, unless the options
+    /// name them.
     ///
     /// # Errors
     /// As [`snapshot::restore`].
@@ -85,17 +85,17 @@ impl BrokerSettings {
         from: &Path,
         to: &Path,
         brokers: NodeId,
-        as_of: Option<Timestamp>,
-        is_final: bool,
+        mut options: RestoreOptions,
     ) -> Result<Restored, CopyError> {
         let fail = |error: strandline_config::ConfigError| CopyError::File {
             path: to.to_owned(),
             source: std::io::Error::other(error.to_string()),
         };
         let values = self.values().map_err(fail)?;
-        let nodes = if brokers == 1 { vec![rules::node_id(&values)] } else { (0..brokers).collect() };
-        let lacks_store = is_final && !values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE);
-        let options = RestoreOptions { nodes, as_of, lacks_store, durable: self.durable };
+        if options.nodes.is_empty() {
+            options.nodes = if brokers == 1 { vec![rules::node_id(&values)] } else { (0..brokers).collect() };
+        }
+        options.durable = self.durable;
         snapshot::restore(&self.file_system, from, to, &options, &values, self.clock.now())
     }
 }

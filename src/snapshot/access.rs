@@ -1,71 +1,182 @@
-//! The settings of a cluster: ACLs, quotas, users and the defaults of topics, as far as a client may read them.
+//! The settings of a cluster: ACLs, quotas, users and the defaults of topics. Each kind is copied, or named in a note.
 //!
 //! No cluster returns passwords. So a user of a snapshot has a random one, and cannot log in until a new one is set.
 
+use std::collections::BTreeSet;
+
 use strandline_admin::Admin;
-use strandline_admin::configs::Resource;
+use strandline_admin::configs::{ConfigEntry, Resource};
 use strandline_admin::quotas::QuotaEntity;
 use strandline_client::ClientError;
+use strandline_common::ids::Uuid;
 use strandline_metadata::plan::{self, NewScram, ScramChange};
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::records::ConfigRecord;
 use strandline_metadata::{Image, MetadataRecord, ResourceType};
-use strandline_protocol::Str;
-use strandline_protocol::acl::AclFilter;
+use strandline_protocol::acl::{Acl, AclFilter, ResourceKind};
+use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::Mechanism;
 
-/// Kafka's number for a dynamic config of all brokers.
+/// Kafka's numbers for a dynamic config of one broker, and of all.
+const OF_BROKER: i8 = 2;
 const OF_ALL_BROKERS: i8 = 3;
 
-/// Returns the records that create the settings of a cluster in the metadata `image`.
-///
-/// # Errors
-/// The cluster does not answer.
-pub(super) async fn records(admin: &Admin, image: &Image) -> Result<Vec<MetadataRecord>, ClientError> {
-    let mut records = plan::create_acls(image, &readable(admin.describe_acls(&AclFilter::default()).await)?);
-    for (entity, limits) in readable(admin.describe_quotas(&QuotaEntity::default()).await)? {
-        let change = QuotaChange {
-            entity: entity.parts().map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect(),
-            values: limits.into_iter().map(|(key, limit)| (key, Some(limit))).collect(),
-        };
-        match alter_quotas(&change) {
-            Ok(quotas) => records.extend(quotas),
-            Err(refusal) => tracing::warn!(%refusal, "the snapshot lacks a quota of {entity}"),
-        }
-    }
-    for (user, mechanisms) in readable(admin.describe_users(&[]).await)? {
-        let changes = mechanisms?.into_iter().filter_map(|(mechanism, iterations)| {
-            let mechanism = match mechanism {
-                Mechanism::ScramSha256 => 1,
-                Mechanism::ScramSha512 => 2,
-                Mechanism::Plain | Mechanism::OauthBearer | Mechanism::Gssapi => return None,
-            };
-            let (salt, salted) = (rand::random::<[u8; 20]>().to_vec(), rand::random::<[u8; 32]>().to_vec());
-            Some(ScramChange { user: user.clone(), mechanism, new: Some(NewScram { salt, salted, iterations }) })
-        });
-        // A request may change only one credential of a user.
-        records.extend(changes.flat_map(|change| plan::alter_scram(image, vec![change]).1));
-        tracing::info!(user, "copied a user without the password, which no cluster returns");
-    }
-    // A topic without a retention of its own would get a week, and lose its older records.
-    for (_, configs) in readable(admin.describe_configs(&[Resource::Broker(None)], false).await)? {
-        let defaults = readable(configs)?.into_iter().filter(|config| config.source == OF_ALL_BROKERS);
-        records.extend(defaults.filter(|config| config.name.starts_with("log.")).map(|config| {
-            MetadataRecord::Config(ConfigRecord {
-                resource_type: ResourceType::Broker as i8,
-                resource_name: Str::default(),
-                name: Str::from(config.name),
-                value: config.value.map(Str::from),
-            })
-        }));
-    }
-    Ok(records)
+/// The settings of a cluster.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    /// The records that create them.
+    pub(super) records: Vec<MetadataRecord>,
+    /// A sentence for each thing that is left out.
+    pub(super) notes: Vec<String>,
 }
 
-/// Returns nothing if the cluster has no such thing, or the client may not read it.
-fn readable<T: Default>(response: Result<T, ClientError>) -> Result<T, ClientError> {
-    match response {
-        Err(ClientError::Kafka { .. } | ClientError::UnsupportedVersion { .. }) => Ok(T::default()),
-        response => response,
+/// Returns names for a sentence.
+pub(super) fn listed<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
+    names.into_iter().map(|name| name.as_ref().to_owned()).collect::<Vec<_>>().join(", ")
+}
+
+impl Access {
+    /// Reads the settings for the metadata `image`. `is_whole` is set if the snapshot is meant to have all topics.
+    ///
+    /// # Errors
+    /// The cluster does not answer.
+    pub(super) async fn read(admin: &Admin, image: &Image, is_whole: bool) -> Result<Access, ClientError> {
+        let mut access = Access::default();
+        access.add_acls(admin, image, is_whole).await?;
+        access.add_quotas(admin).await?;
+        access.add_users(admin, image).await?;
+        access.add_broker_configs(admin).await?;
+        // Only a client that has logged in may have tokens, and may ask for them.
+        if admin.describe_delegation_tokens(None).await.is_ok_and(|tokens| !tokens.is_empty()) {
+            access.notes.push("the snapshot lacks the delegation tokens: create new ones".to_owned());
+        }
+        Ok(access)
     }
+
+    /// Returns a response, or notes that the cluster has refused the request for `what`.
+    fn unless_refused<T>(&mut self, what: &str, response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+        match response {
+            Err(error @ (ClientError::Kafka { .. } | ClientError::UnsupportedVersion { .. })) => {
+                self.notes.push(format!("the snapshot lacks any {what}: {error}"));
+                Ok(None)
+            }
+            response => response.map(Some),
+        }
+    }
+
+    async fn add_acls(&mut self, admin: &Admin, image: &Image, is_whole: bool) -> Result<(), ClientError> {
+        let response = admin.describe_acls(&AclFilter::default()).await;
+        if response.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::SECURITY_DISABLED)) {
+            return Ok(());
+        }
+        // Brokers leave out of their lists what a client may not describe, without an error.
+        let Some(acls) = self.unless_refused("ACLs", response)? else {
+            let hidden = if is_whole { "topics and groups" } else { "groups" };
+            self.notes.push(format!(
+                "the snapshot may lack {hidden} that this client may not describe: only with the permission Describe on the \
+                 cluster can it find out"
+            ));
+            return Ok(());
+        };
+        if is_whole && let Some(hidden) = hidden_topics(admin, &acls).await? {
+            self.notes.push(format!("the snapshot may lack topics, because this client may not describe {hidden}"));
+        }
+        self.records.extend(plan::create_acls(image, &acls));
+        Ok(())
+    }
+
+    async fn add_quotas(&mut self, admin: &Admin) -> Result<(), ClientError> {
+        let response = admin.describe_quotas(&QuotaEntity::default()).await;
+        for (entity, limits) in self.unless_refused("quotas", response)?.unwrap_or_default() {
+            let change = QuotaChange {
+                entity: entity.parts().map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect(),
+                values: limits.into_iter().map(|(key, limit)| (key, Some(limit))).collect(),
+            };
+            match alter_quotas(&change) {
+                Ok(quotas) => self.records.extend(quotas),
+                Err(refusal) => self.notes.push(format!("the snapshot lacks a quota of {entity}: {refusal}")),
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_users(&mut self, admin: &Admin, image: &Image) -> Result<(), ClientError> {
+        let users = self.unless_refused("users", admin.describe_users(&[]).await)?.unwrap_or_default();
+        if !users.is_empty() {
+            self.notes.push(format!(
+                "the snapshot lacks the passwords of {}, because no cluster returns them: these users cannot log in until they \
+                 get new ones. `strandline restore --add-scram` sets those of an administrator and of the brokers",
+                listed(users.iter().map(|(user, _)| user))
+            ));
+        }
+        for (user, mechanisms) in users {
+            let changes = mechanisms?.into_iter().filter_map(|(mechanism, iterations)| {
+                let mechanism = match mechanism {
+                    Mechanism::ScramSha256 => 1,
+                    Mechanism::ScramSha512 => 2,
+                    Mechanism::Plain | Mechanism::OauthBearer | Mechanism::Gssapi => return None,
+                };
+                let (salt, salted) = (rand::random::<[u8; 20]>().to_vec(), rand::random::<[u8; 32]>().to_vec());
+                Some(ScramChange { user: user.clone(), mechanism, new: Some(NewScram { salt, salted, iterations }) })
+            });
+            // A request may change only one credential of a user.
+            self.records.extend(changes.flat_map(|change| plan::alter_scram(image, vec![change]).1));
+        }
+        Ok(())
+    }
+
+    /// Copies the defaults of topics: one without a retention of its own would get a week, and lose its older records. Other
+    /// configs may belong to the machines of the origin.
+    async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
+        let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
+        let resources: Vec<Resource> = [None].into_iter().chain(brokers).map(Resource::Broker).collect();
+        let response = admin.describe_configs(&resources, false).await;
+        let response = response.and_then(|each| each.into_iter().map(|(_, configs)| configs).collect());
+        let each: Vec<Vec<_>> = self.unless_refused("dynamic configs of brokers", response)?.unwrap_or_default();
+        let mut left_out = BTreeSet::new();
+        for (resource, configs) in resources.iter().zip(each) {
+            if *resource != Resource::Broker(None) {
+                left_out.extend(configs.into_iter().filter(is_lost).map(|config| config.name));
+                continue;
+            }
+            for config in configs.into_iter().filter(is_copied) {
+                self.records.push(MetadataRecord::Config(ConfigRecord {
+                    resource_type: ResourceType::Broker as i8,
+                    resource_name: Str::default(),
+                    name: Str::from(config.name),
+                    value: config.value.map(Str::from),
+                }));
+            }
+        }
+        if !left_out.is_empty() {
+            self.notes.push(format!("the snapshot lacks these dynamic configs of brokers: {}", listed(left_out)));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a config of brokers is a dynamic default of topics.
+fn is_copied(config: &ConfigEntry) -> bool {
+    config.source == OF_ALL_BROKERS && config.name.starts_with("log.")
+}
+
+/// Returns whether a broker with the same properties has another value for a config after a restore.
+fn is_lost(config: &ConfigEntry) -> bool {
+    let is_dynamic = |source: i8| [OF_BROKER, OF_ALL_BROKERS].contains(&source);
+    let of_properties = config.synonyms.iter().find(|(.., source)| !is_dynamic(*source));
+    let is_same = of_properties.is_some_and(|(_, value, _)| value.is_some() && *value == config.value);
+    is_dynamic(config.source) && !is_copied(config) && !is_same
+}
+
+/// Returns the topics that this client may not describe, for a sentence. It asks for each name in an ACL, and for one in none.
+async fn hidden_topics(admin: &Admin, acls: &[Acl]) -> Result<Option<String>, ClientError> {
+    let other = format!("strandline-{}", Uuid::random());
+    let named = acls.iter().filter(|acl| acl.kind == ResourceKind::Topic && acl.name != "*");
+    let names: BTreeSet<String> = named.map(|acl| acl.name.clone()).chain([other.clone()]).collect();
+    let mut found = admin.describe_topics(&Vec::from_iter(names)).await?;
+    found.retain(|(_, topic)| {
+        topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED))
+    });
+    let names = found.iter().map(|(name, _)| if *name == other { "topics that no ACL names" } else { name });
+    Ok((!found.is_empty()).then(|| listed(names)))
 }

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_broker::AsOf;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::AsOfError;
 use strandline_log::LogReader;
 use strandline_log::fs::SharedFs;
-use strandline_record::{Batch, EndTxnMarker, batches};
+use strandline_record::{Batch, EndTxnMarker, RecordView, batches};
 
 use super::assemble::{Assembled, CopyError, open_log};
+use super::later_schemas;
 
 /// How long before the moment the markers of a transaction may have been written that reaches over it.
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
@@ -32,6 +34,27 @@ fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>
         }
     }
     Ok(())
+}
+
+/// Calls `visit` for each record from `offset` on, except markers.
+pub(super) fn walk_records(
+    reader: &LogReader,
+    offset: Offset,
+    mut visit: impl FnMut(&RecordView<'_>),
+) -> Result<(), AsOfError> {
+    let mut result = Ok(());
+    let mut visit_all = |batch: &Batch<'_>| -> Result<(), AsOfError> {
+        for record in batch.body(LIMIT)?.iter() {
+            Some(record?).iter().filter(|record| record.offset >= offset).for_each(&mut visit);
+        }
+        Ok(())
+    };
+    walk(reader, offset, |batch| {
+        if result.is_ok() && !batch.is_control() {
+            result = visit_all(batch);
+        }
+    })?;
+    result
 }
 
 /// Returns whether a batch is the marker of a commit; `None` if it is no marker.
@@ -85,7 +108,10 @@ impl Assembled {
     pub(super) fn cut_at(&mut self, fs: &SharedFs, moment: Timestamp, now: Timestamp) -> Result<AsOf, CopyError> {
         let (mut as_of, remote) = (AsOf { moment, ..AsOf::default() }, self.remote_ranges(fs.as_ref())?);
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        for id in self.unchecked.clone() {
+        // The offsets of groups are needed for the other logs.
+        let (internal, others): (Vec<_>, Vec<_>) =
+            self.unchecked.iter().cloned().partition(|id| id.topic.starts_with("__"));
+        for id in internal.into_iter().chain(others) {
             let dir = self.root.join(id.to_string());
             let fail = |error: AsOfError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
             let mut log = open_log(fs, &self.root, &id, true, now)?;
@@ -107,8 +133,20 @@ impl Assembled {
                     false => _ = lost.entry(cause).or_default().insert(id.topic.clone()),
                 }
             }
+            as_of.add_offsets(&id, &reader, parted)?;
             if let Some(cut) = cut.filter(|_| AsOf::is_truncated(&id.topic)) {
-                as_of.add_later(&id, &reader, cut)?;
+                let (mut schemas, mut has_older) = (Vec::new(), false);
+                if id.topic == SCHEMAS_TOPIC {
+                    schemas = later_schemas::read(&reader, cut).map_err(fail)?;
+                } else if !is_internal {
+                    let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < moment;
+                    walk_records(&reader, cut.max(start), note_older).map_err(fail)?;
+                }
+                if has_older {
+                    let cause = "a partition ends at its first newer record, and older ones followed that";
+                    lost.entry(cause).or_default().insert(id.topic.clone());
+                }
+                let read_to = self.read_by_pipelines(&as_of, &id).min(reader.log_end_offset());
                 let note_outcome = |batch: &Batch<'_>| {
                     if let Some(committed) = outcome(batch) {
                         let key = (id.clone(), batch.producer_id());
@@ -121,9 +159,10 @@ impl Assembled {
                     true => log.truncate_fully_and_start_at(start, now)?,
                     false => log.cut_to(cut, now).map_err(fail)?,
                 }
-                // The same holds for compacted records, which a table may have.
+                // The same holds for compacted records, which a table may have, and for those that a pipeline has read.
                 if !is_internal {
-                    log.skip_to(cut, moment.saturating_sub(1), now).map_err(fail)?;
+                    log.skip_to(cut.max(read_to), moment.saturating_sub(1), now).map_err(fail)?;
+                    later_schemas::append(&mut log, &schemas, moment.saturating_sub(1), now).map_err(fail)?;
                 }
             }
             let since = reader.offset_for_timestamp(moment.saturating_sub(LONGEST_TRANSACTION));
@@ -147,6 +186,14 @@ impl Assembled {
             );
         }
         Ok(as_of)
+    }
+
+    /// Returns the offset up to which pipelines have read a partition. A pipeline has its positions in the topic `NAME-state`,
+    /// where they cannot be limited to the end of the log, and commits them for the group `NAME` too.
+    fn read_by_pipelines(&self, as_of: &AsOf, id: &TopicPartition) -> Offset {
+        let is_pipeline = |group: &str| self.image.topic(&format!("{group}-state")).is_some();
+        let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
+        read.map(|(_, offset)| *offset).max().unwrap_or(0)
     }
 
     /// Returns why a partition that is cut at `cut` may lack records that it had at the moment.

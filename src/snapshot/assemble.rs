@@ -300,7 +300,8 @@ impl Target {
         Target::first_voters(std::slice::from_ref(self))
     }
 
-    /// Returns the voters of a cluster with these brokers. They get their addresses when they start.
+    /// Returns the voters of a cluster with these brokers. When they start, they get their addresses from
+    /// `controller.quorum.voters`, or from each other through `controller.quorum.bootstrap.servers`.
     pub fn first_voters(targets: &[Target]) -> Vec<Voter> {
         let count = match targets.len() {
             0..=2 => 1,

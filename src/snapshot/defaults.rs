@@ -19,6 +19,14 @@ const KEYS: [(&str, &str); 4] = [
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
 ];
 
+/// The entry of the list with a default retention that is shorter than Kafka's. A restore does not set it.
+const SHORTER_RETENTION: &str = "retention.ms";
+
+/// Returns the properties of the origin's brokers as far as they delete records earlier; `None` if they do not.
+pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<Values> {
+    Some(Values::broker([("log.retention.ms", defaults.get(SHORTER_RETENTION)?.as_str())]).ok()?.0)
+}
+
 /// Returns a key of a topic without configs on a broker with these properties.
 fn of_topic(broker: &Values, key: &str) -> Option<String> {
     Values::topic("topic", Arc::new(broker.clone()), std::iter::empty::<(&str, &str)>()).ok()?.describe(key)?.value
@@ -44,8 +52,12 @@ impl Assembled {
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
         let plain = Values::broker(std::iter::empty::<(&str, &str)>()).ok();
         let default = plain.and_then(|(plain, _)| of_topic(&plain, key));
-        if default.is_some_and(|default| keeps_more(value, &default)) {
-            self.defaults.insert((*name).to_owned(), value.to_owned());
+        match default.filter(|default| default != value) {
+            Some(default) if keeps_more(value, &default) => {
+                _ = self.defaults.insert((*name).to_owned(), value.to_owned())
+            }
+            Some(_) if key == SHORTER_RETENTION => _ = self.defaults.insert(key.to_owned(), value.to_owned()),
+            _ => {}
         }
     }
 

@@ -3,6 +3,8 @@
 //! Consumer groups and streams groups have committed offsets. A share group has a start offset for each partition. No cluster
 //! returns which later records it has finished, so the copy delivers those again.
 
+use std::collections::BTreeSet;
+
 use strandline_admin::Admin;
 use strandline_admin::configs::Resource;
 use strandline_admin::groups::GroupListing;
@@ -12,6 +14,7 @@ use strandline_common::ids::TopicPartition;
 use strandline_metadata::image::ImageError;
 use strandline_metadata::{Image, ResourceType};
 use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::list_config_resources::ListConfigResourcesRequest;
 
 /// Kafka's number for a config of the group itself.
 const OF_GROUP: i8 = 8;
@@ -32,17 +35,20 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Reads the groups, with their positions in the partitions that `is_copied` accepts.
+    /// Reads the groups, with their positions in the partitions that `is_copied` accepts. With `is_whole`, those without
+    /// such positions keep their configs too.
     ///
     /// # Errors
     /// Any error but that of a group that was deleted meanwhile, or that the client may not read.
     pub(super) async fn read(
         admin: &Admin,
         is_copied: impl Fn(&TopicPartition) -> bool,
+        is_whole: bool,
     ) -> Result<Groups, ClientError> {
         let mut groups = Groups::default();
+        let mut configured = if is_whole { groups.configured(admin).await } else { BTreeSet::new() };
         for group in admin.list_groups().await? {
-            match groups.add(admin, &group.id, is_share_group(&group), &is_copied).await {
+            match groups.add_positions(admin, &group.id, is_share_group(&group), &is_copied).await {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => {}
                 Err(error)
                     if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)
@@ -50,20 +56,43 @@ impl Groups {
                 {
                     groups.notes.push(format!("the snapshot lacks group {}: {error}", group.id));
                 }
-                added => added?,
+                Err(error) => return Err(error),
+                Ok(has_positions) => configured.extend((has_positions || is_whole).then_some(group.id)),
             }
+        }
+        for id in configured {
+            groups.add_configs(admin, &id).await?;
         }
         Ok(groups)
     }
 
-    async fn add(
+    /// Returns the groups with configs, which may have had no member yet. Clusters before Kafka 4.1 cannot list them.
+    async fn configured(&mut self, admin: &Admin) -> BTreeSet<String> {
+        let (groups, metrics) = (ResourceType::Group as i8, ResourceType::ClientMetrics as i8);
+        let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
+        let Ok(response) = admin.network().call_any(&request).await else { return BTreeSet::new() };
+        if response.error_code != ErrorCode::NONE {
+            self.notes.push(format!(
+                "the snapshot lacks any configs of groups that were never used: {}",
+                response.error_code
+            ));
+        }
+        if response.config_resources.iter().any(|resource| resource.resource_type == metrics) {
+            self.notes.push("the snapshot lacks the subscriptions to the metrics of clients".to_owned());
+        }
+        let found = response.config_resources.into_iter().filter(|resource| resource.resource_type == groups);
+        found.map(|resource| resource.resource_name.to_string()).collect()
+    }
+
+    /// Adds the positions of a group, and returns whether it has any.
+    async fn add_positions(
         &mut self,
         admin: &Admin,
         id: &str,
         is_share_group: bool,
         is_copied: impl Fn(&TopicPartition) -> bool,
-    ) -> Result<(), ClientError> {
-        let has_positions = if is_share_group {
+    ) -> Result<bool, ClientError> {
+        Ok(if is_share_group {
             let mut starts = admin.share_start_offsets(id).await?;
             starts.retain(|partition, _| is_copied(partition));
             !starts.is_empty() && self.positions.share_starts.insert(id.to_owned(), starts).is_none()
@@ -72,17 +101,16 @@ impl Groups {
                 admin.group_offsets(id, None).await?.into_iter().filter(|(partition, _)| is_copied(partition));
             let offsets: Vec<_> = offsets.map(|(partition, at)| (partition, at.offset, at.metadata)).collect();
             !offsets.is_empty() && self.positions.committed.insert(id.to_owned(), offsets).is_none()
-        };
-        if !has_positions {
-            return Ok(());
-        }
+        })
+    }
+
+    async fn add_configs(&mut self, admin: &Admin, id: &str) -> Result<(), ClientError> {
         // Clusters before Kafka 4.0 have no configs of groups, and refuse the request.
         for (_, configs) in admin.describe_configs(&[Resource::Group(id.to_owned())], false).await? {
-            if let Err(error) = &configs
-                && error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)
-                && is_share_group
-            {
-                self.notes.push(format!("the snapshot lacks the configs of group {id}: {error}"));
+            if configs.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)) {
+                self.notes.push(format!(
+                    "the snapshot lacks any configs of group {id}: they need the permission DescribeConfigs on it"
+                ));
             }
             let own = configs.into_iter().flatten().filter(|config| config.source == OF_GROUP);
             self.configs.extend(own.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));

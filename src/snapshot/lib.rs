@@ -14,7 +14,8 @@
 //! | `remote` | the remote segments of a copy |
 //! | `folder`, `archive`, `workspace` | a snapshot as a folder, and in one file; where it is written |
 //! | `verify` | checks the records of a snapshot |
-//! | `restore`, `as_of` | data dirs of a snapshot, also as of a moment |
+//! | `restore`, `as_of`, `later_schemas` | data dirs of a snapshot, also as of a moment |
+//! | `expiry` | names what a restored cluster deletes at once |
 //! | `destination` | the data dir of a restore or a fork, until it is complete |
 //! | `defaults` | the properties of the origin's brokers that keep records longer |
 //! | `fetched`, `groups`, `access`, `mask` | a snapshot of any cluster through its protocol, without personal details |
@@ -28,10 +29,12 @@ mod assemble;
 mod defaults;
 mod destination;
 mod diff;
+mod expiry;
 mod fetched;
 mod folder;
 mod groups;
 mod json;
+mod later_schemas;
 mod life;
 mod mask;
 mod remote;
@@ -43,6 +46,7 @@ pub use archive::{is_archive, unpack};
 pub use assemble::{Assembled, CopyError, CopySpec, Parts, Target, assemble, distribute, identity};
 pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
+pub use expiry::expired_records;
 pub use fetched::{FetchedError, fetch_snapshot};
 pub use folder::{Manifest, Reference, begin};
 pub use life::{Lineage, origin_in_store};

@@ -33,7 +33,44 @@ fn segment_path(dir: &Path, base: Offset, suffix: &str) -> PathBuf {
     dir.join(format!("{base:020}.{suffix}"))
 }
 
+/// Returns the note about records that were gone before the snapshot had read them.
+pub(super) fn deleted_meanwhile(partition: &TopicPartition, offsets: Range<Offset>) -> String {
+    format!(
+        "the snapshot lacks the offsets {} to {} of {partition}: retention or DeleteRecords deleted them while it was taken",
+        offsets.start,
+        offsets.end - 1
+    )
+}
+
 impl Assembled {
+    /// Checks that the store has the records that the logs of the cluster `origin` lack.
+    ///
+    /// # Errors
+    /// The first offsets that the store lacks, or its error.
+    pub async fn check_remote_segments(
+        &self,
+        fs: &dyn FileSystem,
+        files: &Files,
+        origin: &str,
+    ) -> Result<(), CopyError> {
+        let checks = self.remote_ranges(fs)?.into_iter().filter_map(|(id, offsets)| {
+            let (topic_id, earlier) = (self.image.topic(&id.topic)?.id, self.image.origin_of(&id.topic));
+            let name =
+                PartitionName { cluster_id: origin.to_owned(), topic: id.topic, topic_id, partition: id.partition };
+            let files = files.clone();
+            Some(async move {
+                let state = match (files.newest_state(&name).await.map_err(failed(&files))?, earlier) {
+                    (Some((_, state)), _) => state,
+                    (None, Some(earlier)) => files.inherited(&name, &earlier, false).await.map_err(failed(&files))?,
+                    (None, None) => RemoteState::none(),
+                };
+                let lacking = state.reach().max(offsets.start)..offsets.end;
+                if lacking.is_empty() { Ok(()) } else { Err(missing(&files, &name, lacking)) }
+            })
+        });
+        futures_util::stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(AT_ONCE).try_collect().await
+    }
+
     /// Lets the life with this cluster id use the remote segments of the origin that the metadata names, which then does not
     /// delete them. A partition that has a state is left as it is.
     ///
@@ -79,7 +116,10 @@ impl Assembled {
             let earlier =
                 earlier.filter(|dir| matches!(partition_metadata::read(fs, dir), Ok(Some(id)) if id == topic_id));
             let download = Download { fs, files, dir: self.root.join(id.to_string()), earlier, name };
-            let start = download.all(offsets).await?;
+            let start = download.all(offsets.clone()).await?;
+            if start > offsets.start {
+                self.notes.push(deleted_meanwhile(&id, offsets.start..start));
+            }
             if start > 0 {
                 self.starts.insert(id, start);
             }

@@ -12,15 +12,16 @@ use std::path::{Path, PathBuf};
 
 use strandline_broker::is_tiered;
 use strandline_common::ids::{NodeId, Timestamp};
-use strandline_config::{Values, topic as key};
+use strandline_config::{Values, broker as broker_key, topic as key};
 use strandline_controller::read_metadata;
 use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{Durability, FileSystem, SharedFs};
 use strandline_log::{checkpoint, copy_log};
-use strandline_metadata::ResourceType;
+use strandline_metadata::{MetadataRecord, ResourceType};
 
 use super::archive;
 use super::assemble::{Assembled, CopyError, Target, distribute, identity};
+use super::defaults::shorter_retention;
 use super::destination::Destination;
 use super::folder::{Manifest, partition_of};
 use super::life::Lineage;
@@ -33,8 +34,10 @@ pub struct RestoreOptions {
     pub nodes: Vec<NodeId>,
     /// The moment that is restored; `None` for that of the snapshot.
     pub as_of: Option<Timestamp>,
-    /// Whether the new cluster is known to have no tiered storage, so that its topics keep all records on the brokers.
-    pub lacks_store: bool,
+    /// Whether the properties of the new brokers are known. Otherwise they are taken to be those of the origin.
+    pub has_properties: bool,
+    /// The records that set passwords.
+    pub users: Vec<MetadataRecord>,
     /// Whether all records are checked first, and the result is synced. Otherwise the new cluster counts as a fork.
     pub durable: bool,
 }
@@ -54,6 +57,10 @@ pub struct Restored {
     pub cluster_id: String,
     /// A sentence for each way in which the new cluster differs from what was requested.
     pub notes: Vec<String>,
+    /// The node ids of the new cluster.
+    pub nodes: Vec<NodeId>,
+    /// The topics that are tables.
+    pub tables: Vec<String>,
 }
 
 /// Makes the data dir `to` of the snapshot at `from`.
@@ -102,10 +109,13 @@ impl Restoring<'_> {
         let references = manifest.references(fs, self.root)?;
         copy.notes.extend(references.iter().map(|reference| format!("{reference}: the new cluster needs that store")));
         copy.set_defaults(&manifest.defaults, self.values)?;
-        if self.options.lacks_store {
+        if self.options.has_properties && !self.values.get(broker_key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
             end_tiering(fs, &mut copy)?;
         }
+        self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
         let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
+        let of_origin = shorter_retention(&manifest.defaults).filter(|_| !self.options.has_properties);
+        copy.note_expired(self.fs, of_origin.as_ref().unwrap_or(self.values), self.now)?;
         let lineage = Lineage {
             origin: Some(manifest.cluster_id.as_str()).filter(|_| !manifest.is_masked),
             is_fork: !self.options.durable,
@@ -126,7 +136,11 @@ impl Restoring<'_> {
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
         }
-        Ok(Restored { manifest, cluster_id, notes: copy.notes })
+        let is_table = |topic: &String| {
+            copy.image.topic_config(topic, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled")
+        };
+        let tables = copy.image.topics().map(|topic| topic.name.clone()).filter(is_table).collect();
+        Ok(Restored { manifest, cluster_id, notes: copy.notes, nodes: self.options.nodes.clone(), tables })
     }
 
     /// Copies the logs of the snapshot to `staged`.

@@ -8,6 +8,7 @@ use strandline_common::ids::NodeId;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
+use strandline_snapshot::RestoreOptions;
 
 /// Makes the data dir of a new cluster from a snapshot.
 pub(crate) fn restore(
@@ -17,6 +18,7 @@ pub(crate) fn restore(
     data_dir: &Path,
     brokers: NodeId,
 ) -> PyResult<()> {
-    let restored = runtime::outside(py, || settings.restore(snapshot, data_dir, brokers, None, true));
+    let options = RestoreOptions { has_properties: true, ..RestoreOptions::default() };
+    let restored = runtime::outside(py, || settings.restore(snapshot, data_dir, brokers, options));
     source::warn(py, &restored.map_err(|error| errors::copy(&error))?.notes)
 }

@@ -93,7 +93,7 @@ impl Cluster {
     ) -> PyResult<()> {
         let brokers = self.running()?;
         let writing = async move { brokers.local().snapshot(&path, topics.as_deref()).await };
-        runtime::wait(py, writing)?.map(drop).map_err(local)
+        source::warn(py, &runtime::wait(py, writing)?.map_err(local)?.notes)
     }
 }
 

@@ -1,0 +1,54 @@
+//! Names what a restored cluster deletes at its first checks, because it has expired since it was written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use strandline_broker::expiring_groups;
+use strandline_common::ids::Timestamp;
+use strandline_config::{Values, topic as key};
+use strandline_log::fs::SharedFs;
+use strandline_metadata::plan;
+
+use super::access::listed;
+use super::assemble::{Assembled, CopyError, open_log};
+
+/// Returns the sentence about a topic whose oldest segment is older than its retention.
+pub fn expired_records(topic: &str, retention_ms: i64) -> String {
+    format!(
+        "topic {topic} has records that are older than its retention.ms of {retention_ms}: the brokers delete them at their \
+         next check, unless it is raised before"
+    )
+}
+
+impl Assembled {
+    /// Adds a note for each topic whose retention deletes records now, and for groups whose offsets have expired. `broker` has
+    /// the properties of the new brokers.
+    pub(super) fn note_expired(&mut self, fs: &SharedFs, broker: &Values, now: Timestamp) -> Result<(), CopyError> {
+        let (values, mut expired) = (Arc::new(plan::broker_values(&self.image, broker, -1).0), BTreeMap::new());
+        for id in &self.unchecked {
+            let (topic, _) = plan::topic_values(&self.image, &values, &id.topic);
+            let limit = topic.get(key::RETENTION_MS);
+            let deletes = topic.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "delete");
+            if limit < 0 || !deletes || expired.contains_key(&id.topic) {
+                continue;
+            }
+            let mut log = open_log(fs, &self.root, id, true, now)?;
+            let start = self.starts.get(id).copied().unwrap_or(0);
+            let oldest = log.segment_infos(now)?.into_iter().find(|segment| segment.end > start);
+            log.close_unsynced(now)?;
+            if oldest.is_some_and(|oldest| now.saturating_sub(oldest.max_timestamp) > limit) {
+                expired.insert(&id.topic, limit);
+            }
+        }
+        self.notes.extend(expired.into_iter().map(|(topic, limit)| expired_records(topic, limit)));
+        let groups = expiring_groups(fs, &self.root, &self.image, &values, now)?;
+        if !groups.is_empty() {
+            self.notes.push(format!(
+                "the offsets of these groups are older than offsets.retention.minutes, so the brokers delete them at their \
+                 first check unless it is raised: {}",
+                listed(groups)
+            ));
+        }
+        Ok(())
+    }
+}
