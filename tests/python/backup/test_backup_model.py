@@ -1,70 +1,33 @@
-"""Clusters go through random steps, with forks, snapshots and restores among them, and must agree with a plain model.
+"""Clusters go through random steps, with forks, snapshots, restores and failures, and must agree with a plain model.
 
-Each cluster has three topics: `orders` is tiered and a table, `accounts` is compacted, and a share group reads `jobs`.
-All clusters use one object store, and their clocks move together. A failure prints its seed and its steps.
+After each step every reader has the model's records, or the product has named the difference.
+A failure prints its steps.
 """
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import itertools
-import random
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+import os
+import shutil
+import time
+import warnings
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
+from pyiceberg.exceptions import ServiceUnavailableError
 
 import strandline as sl
-from support.backups import TIERED, cluster_id, iso, run, segments, settings, table, work
+from strandline.types import Acl
+from support.backups import cluster_id, iso, run, segments, table, work
+from support.product_model import CONFIGS, MONTH, TABLES, UNORDERED, WEEK, Life, Record, Topic, World, rows_of, scanned
 from support.soak import IS_SOAK, TIMES
 
-CONFIGS: dict[str, dict[str, Any]] = {
-    "orders": {**TIERED, "iceberg.mode": "key_value"},
-    "accounts": {"cleanup.policy": "compact", "segment.ms": 60_000, "min.cleanable.dirty.ratio": 0.01},
-    "jobs": {"retention.ms": -1},
-}
-PARTITIONS = {"orders": 2, "accounts": 1, "jobs": 1}
-MOST_CLUSTERS = 3
-
-
-class Record(NamedTuple):
-    partition: int
-    offset: int
-    timestamp: int
-    key: bytes
-    value: bytes
-
-
-@dataclass
-class Topic:
-    """The model of a topic."""
-
-    #: The committed records that were not deleted.
-    records: list[Record] = field(default_factory=list)
-    #: The rows of its table.
-    rows: list[Record] = field(default_factory=list)
-    #: The offsets of the consumer group.
-    committed: dict[int, int] = field(default_factory=dict)
-    #: How many records the share group had finished, from each time on.
-    finished: list[tuple[int, int]] = field(default_factory=list)
-    #: A share group that began after the time of a restore keeps its position, and is listed once a member joins.
-    is_listed: bool = True
-    max_message_bytes: int = 1_000_000
-
-
-@dataclass
-class Life:
-    """A running cluster and its model."""
-
-    cluster: sl.Cluster
-    topics: dict[str, Topic]
-    #: The times between its steps.
-    moments: list[int] = field(default_factory=list)
-    is_temporary: bool = False
-    is_closed: bool = False
+MAX_CLUSTERS = 3
+SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 42)
 
 
 class Backup(NamedTuple):
@@ -74,119 +37,20 @@ class Backup(NamedTuple):
     moments: list[int]
 
 
-def rows_of(found: Any) -> list[Record]:
-    """Return the rows of a `pyarrow.Table` in order."""
-    found = found.select(Record._fields)
-    found = found.set_column(2, "timestamp", found["timestamp"].cast("timestamp[ms]").cast("int64"))
-    return sorted(Record(**row) for row in found.to_pylist())
+def warned(action: Callable[[], object]) -> str:
+    """Return the warnings of an action."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        action()
+    return "\n".join(str(warning.message) for warning in caught)
 
 
-def check_records(name: str, found: list[Record], model: Topic) -> None:
-    expected = sorted(model.records)
-    if name != "accounts":
-        assert found == expected, name
-    else:
-        assert set(found) <= set(expected)
-        assert {record.key: record for record in found} == {record.key: record for record in expected}
-
-
-class World:
-    """The clusters, their backups, and the steps."""
+class Steps(World):
+    """The steps, and the backups that they have taken."""
 
     def __init__(self, folder: Path, seed: int) -> None:
-        self.chance, self.folder, self.numbers = random.Random(seed), folder, itertools.count()
-        self.store = folder / "store"
-        self.lives: list[Life] = []
+        super().__init__(folder, seed)
         self.backups: list[Backup] = []
-        self.now = 0
-
-    def path(self, suffix: str = "") -> Path:
-        return self.folder / f"{next(self.numbers)}{suffix}"
-
-    def tick(self, times: int = 1) -> None:
-        """Move all clocks by six minutes, which is enough for each background job."""
-        for _ in range(times):
-            self.now = max(self.now, *(life.cluster.clock.timestamp for life in self.lives)) + 360_000
-            for life in self.lives:
-                life.cluster.clock.advance((self.now - life.cluster.clock.timestamp) / 1000)
-
-    def add(self, cluster: sl.Cluster, topics: dict[str, Topic], has_lost_table: bool = False) -> Life:
-        """Add a new cluster, check it, and write on."""
-        life = Life(cluster, copy.deepcopy(topics))
-        self.lives.append(life)
-        for name in CONFIGS:
-            if name not in topics:
-                self.create(life, name)
-        for topic in life.topics.values():
-            topic.finished = [(0, count) for _, count in topic.finished[-1:]]
-        self.tick()
-        if has_lost_table:
-            # Of the rows whose records are deleted, it has those that the tables of earlier lives still have.
-            orders, found = life.topics["orders"], rows_of(table(cluster, "orders"))
-            assert set(orders.records) <= set(found) <= set(orders.rows)
-            orders.rows = sorted(set(found))
-        self.check(life)
-        self.produce(life)
-        return life
-
-    def create(self, life: Life, name: str) -> None:
-        life.topics[name] = Topic()
-        config = {**CONFIGS[name], "max.message.bytes": Topic.max_message_bytes}
-        life.cluster.create_topic(name, partitions=PARTITIONS[name], config=config)
-
-    def send(self, life: Life, producer: sl.Producer) -> list[tuple[str, Record]]:
-        """Send a few records to each topic, and return them."""
-        sent = []
-        for name, count in PARTITIONS.items():
-            for _ in range(self.chance.randrange(1, 5)):
-                key, value = b"%d" % self.chance.randrange(4), b"%d" % next(self.numbers)
-                partition, now = self.chance.randrange(count), life.cluster.clock.timestamp
-                sent.append(
-                    (name, producer.send(name, value, key=key, partition=partition, timestamp=now), now, key, value)
-                )
-        done = [(name, delivery.result(), rest) for name, delivery, *rest in sent]
-        return [(name, Record(at.partition, at.offset, *rest)) for name, at, rest in done]
-
-    @staticmethod
-    def keep(life: Life, records: list[tuple[str, Record]]) -> None:
-        for name, record in records:
-            life.topics[name].records.append(record)
-            life.topics[name].rows.append(record)
-
-    @contextlib.contextmanager
-    def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
-        """Keep a transaction open that began before the end of another one, and commit or abort it afterwards.
-
-        Yield the model of a copy that is made meanwhile, in which it is aborted.
-        """
-        with life.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
-            with life.cluster.producer(transactional_id="whole") as other, other.transaction():
-                records = self.send(life, other)
-                undecided = self.send(life, producer)
-            self.keep(life, records)
-            yield copy.deepcopy(life.topics)
-            if self.chance.random() < 0.7:
-                self.keep(life, undecided)
-            else:
-                transaction.abort()
-
-    def close(self, life: Life) -> None:
-        life.cluster.close()
-        life.is_closed = True
-        self.lives.remove(life)
-
-    def retire(self, life: Life) -> None:
-        """Close a cluster, and leave no segment in the store for it."""
-        if not life.is_temporary:
-            life.cluster.topic("orders").delete()
-            self.tick(2)
-        self.close(life)
-
-    # The steps.
-
-    def produce(self, life: Life) -> None:
-        with life.cluster.producer() as producer:
-            self.keep(life, self.send(life, producer))
 
     def transact(self, life: Life) -> None:
         with self.open_transaction(life):
@@ -207,9 +71,17 @@ class World:
         jobs.is_listed = True
         jobs.finished.append((life.cluster.clock.timestamp, len(jobs.records)))
 
+    def process(self, life: Life) -> None:
+        self.produce(life)
+        self.run_pipelines(life)
+
     def tier(self, _life: Life) -> None:
         """Copy all records of `orders` to the store, and compact `accounts`."""
         self.tick(3)
+
+    def wait_a_month(self, life: Life) -> None:
+        self.produce(life)
+        self.tick(length=MONTH)
 
     def delete_records(self, life: Life) -> None:
         orders = life.topics["orders"]
@@ -223,11 +95,44 @@ class World:
         life.cluster.admin().alter_configs(topic="orders", set={"max.message.bytes": size})
 
     def recreate(self, life: Life) -> None:
-        name = self.chance.choice(list(CONFIGS))
+        # A pipeline stops if its input is created again.
+        name = self.chance.choice([name for name in CONFIGS if name != "clicks"])
         life.cluster.topic(name).delete()
         self.tick()
         self.create(life, name)
         self.produce(life)
+
+    def kill(self, life: Life) -> None:
+        self.produce(life)
+        life.cluster.brokers[0].kill()
+        life.cluster.brokers[0].start()
+
+    def lose_store(self, life: Life) -> None:
+        """Let the clusters start with an empty or an older store, or lose theirs for a while as they run."""
+        kind, wrong, right = self.chance.choice(["empty", "older", "unmounted"]), self.path(), self.path()
+        print(" ", kind)
+        shutil.copytree(self.store, wrong, copy_function=os.link) if kind == "older" else wrong.mkdir()
+        for each in self.lives:
+            self.produce(each)
+        self.tick(3)
+        brokers = [each.cluster.brokers[0] for each in self.lives if kind != "unmounted"]
+        for broker in brokers:
+            self.chance.choice([broker.stop, broker.kill])()
+        self.store.rename(right)
+        wrong.rename(self.store)
+        for broker in brokers:
+            broker.start()
+        self.produce(life)
+        self.tick(3)
+        try:
+            found = rows_of(table(life.cluster, "orders"))
+        except ServiceUnavailableError:
+            found = None
+        shutil.rmtree(self.store)
+        right.rename(self.store)
+        self.tick(2)
+        self.check(life)
+        assert found in (None, sorted(life.topics["orders"].rows)), "the table in the wrong store"
 
     def fork(self, life: Life) -> None:
         is_temporary = self.chance.random() < 0.5
@@ -235,40 +140,111 @@ class World:
             fork = life.cluster.fork(None if is_temporary else self.path())
         self.add(fork, topics).is_temporary = is_temporary
 
-    def snapshot(self, life: Life) -> None:
-        path, through_protocol = self.path(self.chance.choice(["", ".tar.zst"])), len(self.backups) % 2 == 0
-        with self.open_transaction(life) as topics:
-            if through_protocol:
-                with sl.connect(life.cluster.bootstrap_servers) as client:
-                    client.snapshot(path)
-            else:
-                life.cluster.snapshot(path)
+    def fetch_snapshot(self, life: Life, path: Path) -> str:
+        """Take a snapshot through the protocol, and return its notes."""
+        with sl.connect(life.cluster.bootstrap_servers) as client:
+            return warned(lambda: client.snapshot(path))
+
+    def add_backup(self, life: Life, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
+        stored = sl.open_log(path)
         for name, topic in topics.items():
-            stored = sl.open_log(path).topic(name)
-            check_records(name, rows_of(stored.scan().to_pyarrow()), topic)
-            if through_protocol:
+            self.check_records(name, found := scanned(stored, name), topic)
+            if name == "sales":
+                topic.records = found
+            if is_fetched:
                 topic.finished = [(0, count) for _, count in topic.finished[-1:]]
         self.backups.append(Backup(path, life, topics, list(life.moments)))
 
-    def restore(self, life: Life) -> None:
+    def snapshot(self, life: Life) -> None:
+        path, is_fetched = self.path(self.chance.choice(["", ".tar.zst"])), self.chance.random() < 0.3
+        self.produce(life)
+        # The table of the origin gets these records, which retention may delete.
+        self.tick()
+        with self.open_transaction(life) as topics:
+            notes = self.fetch_snapshot(life, path) if is_fetched else warned(lambda: life.cluster.snapshot(path))
+        assert not notes, notes
+        self.add_backup(life, path, topics, is_fetched)
+
+    def snapshot_meanwhile(self, life: Life) -> None:
+        """Take a snapshot while keys are written again and compacted. It has the topic of one moment."""
+        path, before = self.path(), copy.deepcopy(life.topics)
+        slow = life.cluster.brokers[0].hold_requests("Fetch", times=1, topic="accounts")
+        with ThreadPoolExecutor(1) as thread:
+            taking = thread.submit(self.fetch_snapshot, life, path)
+            slow.wait()
+            for _ in range(3):
+                self.produce(life, ("accounts",))
+                self.tick()
+            slow.end()
+            assert "accounts" not in taking.result()
+        has_later = not set(scanned(sl.open_log(path), "accounts")) <= set(before["accounts"].records)
+        self.add_backup(life, path, copy.deepcopy(life.topics) if has_later else before, is_fetched=True)
+
+    def snapshot_with_few_permissions(self, life: Life) -> None:
+        """Take a snapshot as a user who may not see some things. Each one that it lacks is named."""
+        resources = [("CLUSTER", "kafka-cluster"), ("GROUP", "readers"), ("TOPIC", "jobs")]
+        hidden, admin, path = (
+            self.chance.sample(resources, self.chance.randrange(1, 3)),
+            life.cluster.admin(),
+            self.path(),
+        )
+        acls = [Acl("User:*", "ALL", *resource) for resource in hidden]
+        acls += [Acl("User:*", "DESCRIBE", *resource, permission="DENY") for resource in hidden]
+        admin.create_acls(acls)
+        notes = self.fetch_snapshot(life, path)
+        admin.delete_acls(principal="User:*")
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            restored = sl.Cluster(
+                from_snapshot=path,
+                super_users="User:ANONYMOUS",
+                **self.settings | {"object_store_url": str(self.path())},
+            )
+        with restored:
+            has = {
+                "ACLs": set(restored.admin().describe_acls()) == set(acls),
+                "topic": "jobs" in sl.open_log(path).topics(),
+                "group": all(
+                    (name, index) in restored.admin().list_offsets("readers")
+                    for name, topic in life.topics.items()
+                    for index in topic.committed
+                    if name != "jobs"
+                ),
+            }
+        assert all(is_there or name in notes for name, is_there in has.items()), (has, notes)
+
+    def restore(self, life: Life, is_cut: bool = False) -> None:
         """Restore any backup beside the running clusters, whole or as of a moment."""
         if not self.backups:
             self.snapshot(life)
             self.tick()
-        backup, data = self.chance.choice(self.backups), self.path()
-        topics = copy.deepcopy(backup.topics)
-        # The table of a temporary cluster is deleted with it.
-        has_lost_table = backup.origin.is_temporary and backup.origin.is_closed
-        if not backup.moments or self.chance.random() < 0.5:
-            self.add(sl.Cluster(data, from_snapshot=backup.path, **settings(self.store)), topics, has_lost_table)
-            return
-        moment = self.chance.choice(backup.moments)
-        notes = run("restore", backup.path, data, "--as-of", iso(moment)).stderr
-        cluster = sl.Cluster(data, **settings(self.store))
+        backup, data, began = self.chance.choice(self.backups), self.path(), time.time() * 1000
+        topics, moment = copy.deepcopy(backup.topics), self.chance.choice(backup.moments) if is_cut else None
+        notes = run("restore", backup.path, data, *(["--as-of", iso(moment)] if moment else [])).stderr
+        cluster = sl.Cluster(data, **self.settings)
+        least = {"sales": self.cut(cluster, topics, moment, notes)} if moment else {}
+        if backup.origin.is_temporary and backup.origin.is_closed:
+            # The tables of a temporary cluster are deleted with it.
+            least = {name: topics[name].records for name in TABLES}
+        if (sales := topics["sales"].records) and all(began - record.timestamp > WEEK for record in sales):
+            assert any("sales" in note and "retention.ms" in note for note in notes.splitlines()), notes
+        restored = self.add(cluster, topics, least)
+        self.run_pipelines(restored)
+        if not topics["jobs"].is_listed:
+            self.accept(restored)
+
+    def restore_as_of(self, life: Life) -> None:
+        self.restore(life, is_cut=True)
+
+    def cut(self, cluster: sl.Cluster, topics: dict[str, Topic], moment: int, notes: str) -> list[Record]:
+        """Cut the model at the moment of a restore. Return the rows that `sales` must have."""
         offsets = cluster.admin().list_offsets("readers")
         for name, topic in topics.items():
-            topic.records = [record for record in topic.records if record.timestamp < moment]
             topic.rows = [record for record in topic.rows if record.timestamp < moment]
+            older = [record for record in topic.records if record.timestamp < moment]
+            topic.records = list(itertools.takewhile(older.__contains__, topic.records)) if name in UNORDERED else older
+            if any(self.sent_at[record.value] < moment for record in set(older) - set(topic.records)):
+                assert f"topic {name}" in notes
             earlier = [count for time, count in topic.finished if time < moment]
             topic.is_listed &= bool(earlier) or not topic.finished
             topic.finished = [
@@ -281,12 +257,10 @@ class World:
             assert found.keys() == topic.committed.keys()
             topic.committed = {key.partition: at.offset for key, at in offsets.items() if key.topic == name}
         if "topic accounts" in notes:
-            left = rows_of(cluster.topic("accounts").scan().to_pyarrow())
+            left = scanned(cluster, "accounts")
             assert set(left) <= set(topics["accounts"].records)
             topics["accounts"].records = left
-        restored = self.add(cluster, topics, has_lost_table)
-        if not topics["jobs"].is_listed:
-            self.accept(restored)
+        return [*topics["sales"].records, *(row for row in topics["sales"].rows if self.sent_at[row.value] < moment)]
 
     def restore_from_store(self, life: Life) -> None:
         """Restore `orders` from the store: beside its cluster, or in its place after the loss of all disks."""
@@ -295,43 +269,22 @@ class World:
         if not life.is_temporary and self.chance.random() < 0.5:
             self.close(life)
             run("format", "--data-dir", data, f"--cluster-id={origin}")
-        cluster = sl.Cluster(data, **settings(self.store))
+        cluster = sl.Cluster(data, **self.settings)
         run("topics", "restore", "--store", self.store, f"--cluster-id={origin}", "-b", cluster.bootstrap_servers)
         orders = copy.deepcopy(life.topics["orders"])
         orders.committed = {}
         self.add(cluster, {"orders": orders})
 
-    def check(self, life: Life) -> None:
-        """Compare a cluster, its groups, its table and its part of the store with the model."""
-        cluster, orders = life.cluster, life.topics["orders"]
-        for name, topic in life.topics.items():
-            check_records(name, rows_of(cluster.topic(name).scan().to_pyarrow()), topic)
-        expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
-        assert {tuple(key): at.offset for key, at in cluster.admin().list_offsets("readers").items()} == expected
-        jobs = life.topics["jobs"]
-        if jobs.finished and (count := jobs.finished[-1][1]) and jobs.is_listed:
-            start = cluster.group("workers").jobs()["jobs", 0].start
-            assert [record for record in jobs.records if record.offset < start] == jobs.records[:count]
-        assert cluster.topic("orders").configs()["max.message.bytes"].value == str(orders.max_message_bytes)
-        assert rows_of(table(cluster, "orders")) == sorted(orders.rows)
-        try:
-            stored = sl.open_log(self.store, cluster_id(cluster)).topic("orders")
-        except (ValueError, sl.errors.UnknownTopicOrPartitionError):
-            assert not cluster.topic("orders").remote_size
-        else:
-            ends = {index: end for index, (_, end) in stored.ranges.items()}
-            copied = [record for record in orders.records if record.offset < ends.get(record.partition, 0)]
-            assert rows_of(stored.scan().to_pyarrow()) == sorted(copied)
-
     def play(self, steps: int) -> None:
         # Each step is taken before any is taken again.
         kinds = [
-            *(self.produce, self.transact, self.commit, self.accept, self.tier, self.tier, self.delete_records),
-            *(self.configure, self.recreate, self.fork, self.snapshot, self.snapshot, self.restore, self.restore),
-            self.restore_from_store,
+            *(self.produce, self.transact, self.commit, self.accept, self.process, self.tier, self.wait_a_month),
+            *(self.delete_records, self.configure, self.recreate, self.kill, self.lose_store, self.fork),
+            *(self.snapshot, self.snapshot, self.snapshot_meanwhile, self.snapshot_with_few_permissions),
+            *(self.restore, self.restore_as_of, self.restore_as_of, self.restore_from_store),
         ]
         order = itertools.chain.from_iterable(self.chance.sample(kinds, len(kinds)) for _ in itertools.count())
-        first = self.add(sl.Cluster(self.path(), **settings(self.store)), {})
+        first = self.add(sl.Cluster(self.path(), **self.settings), {})
         # So that each backup has both kinds of groups.
         self.commit(first)
         self.accept(first)
@@ -342,24 +295,29 @@ class World:
             life.moments.append(self.now - 1_000)
             step(life)
             self.tick()
-            if len(self.lives) > MOST_CLUSTERS:
+            if len(self.lives) > MAX_CLUSTERS:
                 self.retire(self.chance.choice(self.lives))
-            for life in self.lives:
-                self.check(life)
+            # Reading costs most of the time, and damage to a cluster stays until its next check.
+            others = [each for each in self.lives if each is not life]
+            for each in [life] * (not life.is_closed) + self.chance.sample(others, min(len(others), 1)):
+                self.check(each)
         for life in self.lives:
             self.accept(life)
+            self.run_pipelines(life)
         while self.lives:
             self.retire(self.lives[0])
         assert not segments(self.store)
 
 
 @pytest.mark.soak
+@pytest.mark.filterwarnings("ignore:a record for topic sales")
 @pytest.mark.timeout(1800 if IS_SOAK else 300)
-@pytest.mark.parametrize("seed", range(1, TIMES + 1))
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_all_lives_of_a_cluster_agree_with_the_model(seed: int, tmp_path: Path) -> None:
-    world = World(tmp_path, seed)
+    world = Steps(tmp_path, seed)
     try:
-        world.play(60 if IS_SOAK else 22)
+        world.play(STEPS)
     finally:
         for life in world.lives:
             life.cluster.close()
+    shutil.rmtree(tmp_path)

@@ -1,0 +1,280 @@
+"""A plain model of clusters that share one object store, and the check that every reader agrees with it.
+
+| topic | what it is |
+|---|---|
+| `orders` | tiered, and a table |
+| `accounts` | compacted |
+| `jobs` | read by a share group |
+| `sales` | a table with a retention of a week, which gets records of last month too |
+| `events` | each record has a new schema, whose only field has the name in its key; timestamps are old or current |
+| `clicks` | the input of a chain of two pipelines; timestamps are old, current or ahead |
+
+The clocks of all clusters move together.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import itertools
+import json
+import random
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.request import Request, urlopen
+
+import strandline as sl
+from support.backups import TIERED, cluster_id, settings, table
+
+MINUTE, WEEK, MONTH = 60_000, 7 * 86_400_000, 30 * 86_400_000
+TABLE = {"iceberg.mode": "key_value"}
+CONFIGS: dict[str, dict[str, Any]] = {
+    "orders": {**TIERED, **TABLE},
+    "accounts": {"cleanup.policy": "compact", "segment.ms": MINUTE, "min.cleanable.dirty.ratio": 0.01},
+    "jobs": {"retention.ms": -1},
+    "sales": {"retention.ms": WEEK, **TABLE},
+    "events": {"retention.ms": -1},
+    "clicks": {"retention.ms": -1},
+}
+PARTITIONS = dict.fromkeys(CONFIGS, 1) | {"orders": 2}
+TABLES = ("orders", "sales")
+#: The topics whose records have the time of their sending, and may be in transactions.
+ORDERED = ("orders", "accounts", "jobs")
+#: The other topics, each with the differences between the timestamps of its records and the clock.
+UNORDERED = {"sales": (-MONTH, -MONTH, -MONTH, 0), "events": (-MONTH, -MONTH, 0), "clicks": (-MONTH, 0, 0, 50 * MINUTE)}
+#: The input and the output of each pipeline.
+CHAIN = (("clicks", "copied"), ("copied", "copied-again"))
+
+
+class Record(NamedTuple):
+    partition: int
+    offset: int
+    timestamp: int
+    key: bytes
+    value: bytes
+
+
+@dataclass
+class Topic:
+    """The model of a topic."""
+
+    #: The committed records that no request has deleted.
+    records: list[Record] = field(default_factory=list)
+    #: The rows of its table.
+    rows: list[Record] = field(default_factory=list)
+    #: The offsets of the consumer group.
+    committed: dict[int, int] = field(default_factory=dict)
+    #: How many records the share group had finished, from each time on.
+    finished: list[tuple[int, int]] = field(default_factory=list)
+    #: A share group that began after the time of a restore keeps its position, and is listed once a member joins.
+    is_listed: bool = True
+    max_message_bytes: int = 1_000_000
+
+
+@dataclass
+class Life:
+    """A running cluster and its model."""
+
+    cluster: sl.Cluster
+    topics: dict[str, Topic]
+    #: The times between its steps.
+    moments: list[int] = field(default_factory=list)
+    is_temporary: bool = False
+    is_closed: bool = False
+
+
+def rows_of(found: Any) -> list[Record]:
+    """Return the rows of a `pyarrow.Table` in order."""
+    found = found.select(Record._fields)
+    found = found.set_column(2, "timestamp", found["timestamp"].cast("timestamp[ms]").cast("int64"))
+    return sorted(Record(**row) for row in found.to_pylist())
+
+
+def scanned(source: Any, name: str) -> list[Record]:
+    """Return the records of a topic in a cluster, a snapshot or a store."""
+    return rows_of(source.topic(name).scan().to_pyarrow())
+
+
+def registry(cluster: sl.Cluster, path: str, body: object = None, method: str | None = None) -> Any:
+    """Send a request to the schema registry."""
+    content = None if body is None else json.dumps(body).encode()
+    request = Request(cluster.schema_registry_url + path, content, {"content-type": "application/json"}, method=method)
+    with urlopen(request) as answer:
+        return json.load(answer)
+
+
+class World:
+    """The clusters and their models."""
+
+    def __init__(self, folder: Path, seed: int) -> None:
+        self.chance, self.folder, self.numbers = random.Random(seed), folder, itertools.count()
+        self.store = folder / "store"
+        self.settings = settings(self.store) | {
+            "schema_registry": True,
+            "authorizer_class_name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "allow_everyone_if_no_acl_found": True,
+            "offsets_retention_minutes": 100_000_000,
+            "offsets_topic_num_partitions": 2,
+            "transaction_state_log_num_partitions": 2,
+            "share_coordinator_state_topic_num_partitions": 2,
+        }
+        self.lives: list[Life] = []
+        #: The time at which each value was sent.
+        self.sent_at: dict[bytes, int] = {}
+        self.now = 0
+
+    def path(self, suffix: str = "") -> Path:
+        return self.folder / f"{next(self.numbers)}{suffix}"
+
+    def tick(self, times: int = 1, length: int = 6 * MINUTE) -> None:
+        """Move all clocks, by default for as long as each background job needs."""
+        for _ in range(times):
+            self.now = max(self.now, *(life.cluster.clock.timestamp for life in self.lives)) + length
+            for life in self.lives:
+                life.cluster.clock.advance((self.now - life.cluster.clock.timestamp) / 1000)
+
+    def add(self, cluster: sl.Cluster, topics: dict[str, Topic], least: dict[str, list[Record]] | None = None) -> Life:
+        """Add a new cluster, check it, and write on. The tables in `least` may lack other rows than these."""
+        life = Life(cluster, copy.deepcopy(topics))
+        self.lives.append(life)
+        for name in CONFIGS:
+            if name not in topics:
+                self.create(life, name)
+        for _, output in CHAIN:
+            cluster.create_topic(output, retention_ms=-1, exist_ok=True)
+        for topic in life.topics.values():
+            topic.finished = [(0, count) for _, count in topic.finished[-1:]]
+        self.tick()
+        for name, rows in (least or {}).items():
+            found = rows_of(table(cluster, name))
+            assert set(rows) <= set(found) <= set(life.topics[name].rows), f"the table of {name}"
+            life.topics[name].rows = sorted(set(found))
+        self.check(life)
+        self.produce(life)
+        return life
+
+    def create(self, life: Life, name: str) -> None:
+        life.topics[name] = Topic()
+        config = {**CONFIGS[name], "max.message.bytes": Topic.max_message_bytes}
+        life.cluster.create_topic(name, partitions=PARTITIONS[name], config=config)
+
+    def content(self, life: Life, name: str) -> tuple[bytes, bytes]:
+        """Return the key and the value of a new record. No two records have the same value."""
+        number = next(self.numbers)
+        if name != "events":
+            return b"%d" % self.chance.randrange(4), b"%d" % number
+        schema = {"type": "record", "name": "Event", "fields": [{"name": f"f{number}", "type": "string"}]}
+        known = registry(life.cluster, f"/subjects/s{number}/versions", {"schema": json.dumps(schema)})
+        text = b"%d" % number
+        return b"f" + text, known["id"].to_bytes(5, "big") + bytes([2 * len(text)]) + text
+
+    def send(self, life: Life, producer: sl.Producer, names: tuple[str, ...] = ORDERED) -> list[tuple[str, Record]]:
+        """Send a few records to each topic, and return them."""
+        sent, now = [], life.cluster.clock.timestamp
+        for name in names:
+            timestamp = now + self.chance.choice(UNORDERED.get(name, (0,)))
+            for _ in range(1 if name == "events" else self.chance.randrange(1, 5)):
+                (key, value), partition = self.content(life, name), self.chance.randrange(PARTITIONS[name])
+                self.sent_at[value] = now
+                delivery = producer.send(name, value, key=key, partition=partition, timestamp=timestamp)
+                sent.append((name, delivery, timestamp, key, value))
+        done = [(name, delivery.result(), rest) for name, delivery, *rest in sent]
+        return [(name, Record(at.partition, at.offset, *rest)) for name, at, rest in done]
+
+    @staticmethod
+    def keep(life: Life, records: list[tuple[str, Record]]) -> None:
+        for name, record in records:
+            life.topics[name].records.append(record)
+            life.topics[name].rows.append(record)
+
+    def produce(self, life: Life, names: tuple[str, ...] = tuple(CONFIGS)) -> None:
+        with life.cluster.producer() as producer:
+            self.keep(life, self.send(life, producer, names))
+
+    @contextlib.contextmanager
+    def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
+        """Keep a transaction open that began before the end of another one, and commit or abort it afterwards.
+
+        Yield the model of a copy that is made meanwhile, in which it is aborted.
+        """
+        with life.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
+            with life.cluster.producer(transactional_id="whole") as other, other.transaction():
+                records = self.send(life, other)
+                undecided = self.send(life, producer)
+            self.keep(life, records)
+            yield copy.deepcopy(life.topics)
+            if self.chance.random() < 0.7:
+                self.keep(life, undecided)
+            else:
+                transaction.abort()
+
+    def close(self, life: Life) -> None:
+        life.cluster.close()
+        life.is_closed = True
+        self.lives.remove(life)
+
+    def retire(self, life: Life) -> None:
+        """Close a cluster, and leave no segment in the store for it."""
+        self.check(life)
+        if not life.is_temporary:
+            life.cluster.topic("orders").delete()
+            self.tick(2)
+        self.close(life)
+
+    def check_records(self, name: str, found: list[Record], model: Topic) -> None:
+        """Check that only a policy has deleted records."""
+        expected = sorted(model.records)
+        if name == "accounts":
+            assert set(found) <= set(expected)
+            assert {it.key: it for it in found} == {it.key: it for it in expected}, "the last values of accounts"
+            return
+        if name == "sales":
+            expired = itertools.takewhile(lambda record: self.now - record.timestamp > WEEK, expected)
+            expected = expected[min(len(list(expired)), max(len(expected) - len(found), 0)) :]
+        assert found == expected, f"the records of {name}"
+
+    def check(self, life: Life) -> None:
+        """Compare a cluster, its groups, its schemas, its tables and its part of the store with the model."""
+        cluster, orders = life.cluster, life.topics["orders"]
+        for name, topic in life.topics.items():
+            self.check_records(name, scanned(cluster, name), topic)
+        name = self.chance.choice(list(CONFIGS))
+        options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
+        with cluster.consumer(name, **options) as consumer:
+            consumed = sorted(Record(it.partition, it.offset, it.timestamp, it.key, it.value) for it in consumer)
+        self.check_records(name, consumed, life.topics[name])
+        expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
+        assert {tuple(key): at.offset for key, at in cluster.admin().list_offsets("readers").items()} == expected
+        jobs = life.topics["jobs"]
+        if jobs.finished and (count := jobs.finished[-1][1]) and jobs.is_listed:
+            start = cluster.group("workers").jobs()["jobs", 0].start
+            assert [record for record in jobs.records if record.offset < start] == jobs.records[:count]
+        assert cluster.topic("orders").configs()["max.message.bytes"].value == str(orders.max_message_bytes)
+        for record in life.topics["events"].records[-8:]:
+            schema = registry(cluster, f"/schemas/ids/{int.from_bytes(record.value[:5], 'big')}")["schema"]
+            assert json.loads(schema)["fields"][0]["name"] == record.key.decode(), "the schema of an event"
+        for name in TABLES:
+            assert rows_of(table(cluster, name)) == sorted(life.topics[name].rows), f"the table of {name}"
+        try:
+            stored = sl.open_log(self.store, cluster_id(cluster)).topic("orders")
+        except (ValueError, sl.errors.UnknownTopicOrPartitionError):
+            assert not cluster.topic("orders").remote_size
+        else:
+            ends = {index: end for index, (_, end) in stored.ranges.items()}
+            copied = [record for record in orders.records if record.offset < ends.get(record.partition, 0)]
+            assert rows_of(stored.scan().to_pyarrow()) == sorted(copied), "the records in the store"
+
+    def run_pipelines(self, life: Life) -> None:
+        """Run the chain, and check that each input record is in each output once."""
+        expected = {record.value.decode() for record in life.topics["clicks"].records}
+        for source, output in CHAIN:
+            is_first = source == "clicks"
+            query = f"SELECT {'value' if is_first else 'click'} AS click FROM records"
+            inputs = {"records": sl.rows(source, value="utf8" if is_first else "json")}
+            life.cluster.pipeline(f"to-{output}", query, inputs=inputs, output=output).run(until="latest")
+            found = Counter(json.loads(record.value)["click"] for record in scanned(life.cluster, output))
+            assert expected <= set(found), f"the records of {output}"
+            assert set(found.values()) <= {1}, f"duplicates in {output}"
