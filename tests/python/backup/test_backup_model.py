@@ -304,6 +304,7 @@ class Steps(World):
         for life in self.lives:
             self.accept(life)
             self.run_pipelines(life)
+        self.tick()
         while self.lives:
             self.retire(self.lives[0])
         assert not segments(self.store)
