@@ -310,6 +310,8 @@ class _Convert:
     def names(name: str, value: object) -> list[str]: ...
     @staticmethod
     def numbers(name: str, value: object) -> list[int]: ...
+    @staticmethod
+    def micros(texts: Sequence[str]) -> list[int | None]: ...
 
 class _Connected:
     """What `Cluster` and `Client` have in common."""
@@ -2963,6 +2965,7 @@ class Topic:
     @property
     def replication_factor(self) -> int:
         """The number of replicas of its partitions."""
+    def _denies_writing(self) -> bool: ...
     @property
     def record_count(self) -> int:
         """The number of records, counted as by `Admin.count_records`."""
@@ -4576,6 +4579,8 @@ class NativeScan:
         """Return the same scan with only these of its columns, in this order."""
     def without(self, names: Sequence[str]) -> NativeScan:
         """Return the same scan without these of its columns. Fields that only later records have still become columns."""
+    def continued(self) -> NativeScan:
+        """Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them."""
     def records(self) -> NativeScan:
         """Return the same rows with only their partition, offset and timestamp."""
     def commit(self, offsets: dict[int, int]) -> None:

@@ -425,6 +425,11 @@ impl NativeScan {
         self.reshaped(shape)
     }
 
+    /// Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them.
+    fn continued(&self) -> PyResult<NativeScan> {
+        self.reshaped(Shape { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
+    }
+
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
         let columns = [Column::Partition, Column::Offset, Column::Timestamp].map(|it| (it.name().to_owned(), it));

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use pyo3::prelude::*;
+use strandline_common::datetime::parse_nanos;
 use strandline_python_runtime::kinds;
 
 /// The converters of `python-runtime`. Each takes the name of a parameter and its argument.
@@ -64,5 +65,11 @@ impl Convert {
     #[staticmethod]
     fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
         kinds::numbers(name, value)
+    }
+
+    /// Return the microseconds since 1970 of times in ISO 8601, and `None` for any other text.
+    #[staticmethod]
+    fn micros(texts: Vec<String>) -> Vec<Option<i64>> {
+        texts.iter().map(|text| i64::try_from(parse_nanos(text)?.div_euclid(1_000)).ok()).collect()
     }
 }

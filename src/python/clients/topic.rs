@@ -13,7 +13,9 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_common::numbers::{bytes, grouped};
 use strandline_network::metadata::TopicView;
 use strandline_network::offsets::{EARLIEST, LATEST};
-use strandline_protocol::ErrorCode;
+use strandline_protocol::acl::Operation;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors, types};
 use strandline_python_source::{Reduced, Source, reduced};
@@ -177,6 +179,29 @@ impl Topic {
     #[getter]
     fn replication_factor(&self, py: Python<'_>) -> PyResult<usize> {
         Ok(self.view(py)?.partitions.first().map_or(0, |partition| partition.replicas.len()))
+    }
+
+    /// Return whether the broker reports that this client lacks the permission to write to the topic.
+    fn _denies_writing(&self, py: Python<'_>) -> PyResult<bool> {
+        /// The first version of Metadata that returns the authorized operations.
+        const WITH_OPERATIONS: i16 = 8;
+        let (source, name) = self.parts()?;
+        let admin = source.admin()?;
+        let asking = async {
+            let connection = admin.network().any().await?;
+            if connection.version(ApiKey::Metadata)? < WITH_OPERATIONS {
+                return Ok::<_, ClientError>(false);
+            }
+            let request = MetadataRequest {
+                topics: Some(vec![MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() }]),
+                allow_auto_topic_creation: false,
+                include_topic_authorized_operations: true,
+                ..Default::default()
+            };
+            let denies = |operations: i32| operations > 0 && operations & (1 << Operation::Write as i8) == 0;
+            Ok(connection.call(&request).await?.topics.iter().any(|topic| denies(topic.topic_authorized_operations)))
+        };
+        runtime::wait(py, asking)?.map_err(errors::client)
     }
 
     /// The number of records, counted as by `Admin.count_records`.
