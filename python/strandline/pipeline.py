@@ -18,23 +18,27 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from collections.abc import Mapping
+from contextlib import closing, suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import convert
 from strandline._optional import needs
 from strandline._pipelines.live import LivePipeline, stop_earlier
-from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, millis, scan_options
+from strandline._pipelines.specs import PipelineError, PipelineStatus, Rows, Spec, Table, grid_of, millis, scan_options
 from strandline._strandline import DataDirTopic, Topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
+    from zoneinfo import ZoneInfo
 
     from strandline._arguments import Duration, Size, TopicName
+    from strandline._pipelines.preview import Inputs
     from strandline._strandline import Client, Cluster
 
     _Frame = Literal["polars", "pandas", "pyarrow"]
+    _Input = Rows | Table | TopicName
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table"]
 
@@ -55,7 +59,7 @@ def rows(
         The topic to read.
     time : str, default "timestamp"
         The column with each row's time: a timestamp, a date, ISO 8601 or milliseconds since 1970. By default the
-        record's timestamp.
+        record's timestamp. Without a window, the partitions are merged by it.
     before, after : float, str or timedelta
         Margins: each call also gets the rows of this long before and after its windows.
     **options
@@ -89,6 +93,22 @@ def table(topic: TopicName, *, key: str = "key", key_format: str = "binary", **o
     return Table(topic, key, scan_options({**options, "key": key_format}))
 
 
+def _named(inputs: Any) -> dict[str, Rows | Table]:
+    """Return the inputs by their names."""
+    if not isinstance(inputs, Mapping):
+        listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
+        names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
+        if len({*names}) < len(names):
+            sentence = f"inputs has a topic twice, {names}: name each input in a dict"
+            raise ValueError(sentence)
+        inputs = dict(zip(names, listed, strict=True))
+    given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
+    if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table)]:
+        sentence = f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...)"
+        raise TypeError(sentence)
+    return given
+
+
 class Pipeline:
     """A query that runs on slices of its inputs, and whose results are written exactly once.
 
@@ -106,8 +126,8 @@ class Pipeline:
         SQL for DuckDB, or a function with a parameter for each input, whose annotation selects polars, pandas or
         pyarrow. It returns a frame, or a dict of topic to frame. A parameter or table `windows` gets `window_start` and
         `window_end` of all windows of the call, also of empty ones.
-    inputs : dict of str to rows or table
-        A name or a `Topic` means `rows` of that topic.
+    inputs : str, list, or dict of str to rows or table
+        A name or a `Topic` means `rows` of that topic. Outside a dict, an input has the name of its topic.
     output : str, optional
         The topic for the results. It is created if it does not exist.
     key : str or list of str, optional
@@ -115,7 +135,10 @@ class Pipeline:
         the value.
     value_format : {"json", "json-schema", "avro", "protobuf"}, default "json"
     window : float, str or timedelta, optional
-        The length of tumbling windows. Without one, each call gets the rows that are new.
+        The length of tumbling windows, which may be months or years: "1mo", "1y". Without one, each call gets the rows
+        that are new.
+    zone : str, optional
+        The time zone whose days, weeks (from Monday) or months are the windows, such as "Europe/Berlin".
     lateness : float, str or timedelta, default "0s"
         How far rows of one partition may be out of order.
     idle : float, str, timedelta or None, default "30s"
@@ -135,11 +158,12 @@ class Pipeline:
         name: str,
         query: str | Callable[..., Any],
         *,
-        inputs: Mapping[str, Rows | Table | TopicName],
+        inputs: Mapping[str, _Input] | _Input | list[_Input] | tuple[_Input, ...],
         output: TopicName | None = None,
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] = "json",
         window: Duration | None = None,
+        zone: str | ZoneInfo | None = None,
         lateness: Duration = "0s",
         idle: Duration | None = "30s",
         start: Any = "earliest",
@@ -150,10 +174,7 @@ class Pipeline:
         needs("pyarrow", "a pipeline")
         from strandline._pipelines.query import Query
 
-        given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
-        if wrong := [name for name, it in given.items() if not isinstance(it, Rows | Table)]:
-            sentence = f"input {wrong[0]!r} is {given[wrong[0]]!r}: it must be strandline.rows(...) or table(...)"
-            raise TypeError(sentence)
+        given = _named(inputs)
         self._spec = Spec(
             name=name,
             query=query,
@@ -162,7 +183,7 @@ class Pipeline:
             output=None if output is None else convert.topic("output", output),
             key=key,
             value_format=value_format,
-            window=None if window is None else millis("window", window, is_exact=True),
+            grid=grid_of(window, zone),
             lateness=millis("lateness", lateness),
             idle=None if idle is None else millis("idle", idle),
             start=start,
@@ -191,7 +212,8 @@ class Pipeline:
     ) -> Any:
         """Return the results for the records between two positions, with the windows that are open. Writes nothing.
 
-        A warning counts the rows that would be rejected.
+        A warning counts the rows that would be rejected. Another one says if the order of the rows of a key depends on
+        the slices.
 
         Parameters
         ----------
@@ -204,7 +226,7 @@ class Pipeline:
 
         Returns
         -------
-        frame, or dict of str to frame if the pipeline has no `output`
+        frame, or dict of str to frame if the function returns a dict
 
         Raises
         ------
@@ -237,9 +259,9 @@ class Pipeline:
 
         return self._shown(preview.of_frames(self._spec, frames), frame, check)
 
-    def _shown(self, inputs: tuple[dict[str, Any], dict[str, Any], Any], frame: str | None, check: bool) -> Any:
+    def _shown(self, inputs: Inputs, frame: str | None, check: bool) -> Any:
         from strandline._pipelines.preview import preview
-        from strandline._pipelines.query import to_frame
+        from strandline._pipelines.query import NO_TOPIC, to_frame
 
         if frame not in (None, "polars", "pandas", "pyarrow"):
             sentence = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
@@ -247,24 +269,25 @@ class Pipeline:
         if frame is None and isinstance(self._spec.query, str):
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
-        results = {
-            topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), *inputs, check).items()
-        }
-        return results[str(self._spec.output)] if [*results] == [self._spec.output] else results
+        results = {topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), inputs, check).items()}
+        output = self._spec.output or NO_TOPIC
+        return results[output] if [*results] == [output] else results
 
-    def run(self, until: Literal["latest"] | None = None) -> PipelineStatus:
+    def run(self, until: Literal["latest", "end"] | None = None) -> PipelineStatus:
         """Catch up, and then follow the inputs until Ctrl-C. A pipeline of this name that runs elsewhere is fenced.
 
         Parameters
         ----------
-        until : "latest", optional
-            Returns once the records that exist now are read. Open windows stay open for the next run.
+        until : {"latest", "end"}, optional
+            Returns once the records that exist now are read. With "latest", open windows stay open for the next run.
+            "end" is for inputs that are complete: it closes all windows, so rows that come for them later are late.
+            Without `until`, it waits for inputs that do not exist yet.
 
         Returns
         -------
         PipelineStatus
-            The numbers of rows that were `read`, `written` and `rejected`, the `lag`, and the end of the last
-            `closed` window.
+            The numbers of rows that were `read`, `written` and `rejected` or are `waiting` in open windows, the `lag`,
+            and the end of the last `closed` window.
 
         Raises
         ------
@@ -273,16 +296,16 @@ class Pipeline:
         """
         from strandline._pipelines.runner import Runner
 
-        if until not in (None, "latest"):
-            sentence = f'until is {until!r}: it must be "latest" or None'
+        if until not in (None, "latest", "end"):
+            sentence = f'until is {until!r}: it must be "latest", "end" or None'
             raise ValueError(sentence)
         stop_earlier(self._client, self.name)
-        return Runner(self._spec, self._query(), self._client).run(until_latest=until is not None)
+        return Runner(self._spec, self._query(), self._client, until).run()
 
     def start(self) -> LivePipeline:
         """Run it in a thread, in place of a pipeline of this name that this process has started.
 
-        It returns once the pipeline has saved its start, so ``start="latest"`` includes each record that is sent later.
+        It returns once the pipeline has fixed its start, so ``start="latest"`` includes each record that is sent later.
 
         Returns
         -------
@@ -309,7 +332,10 @@ class Pipeline:
         stop_earlier(self._client, self.name)
         state = {} if start is None else fixed(self._spec, self._client, start)
         with closing(Store(self._spec, self._client)) as store:
-            store.commit([], [], state, {})
+            with suppress(PipelineError):  # a state in an unknown format is forgotten too
+                for output in (store.load() or {}).get("outputs", {}):
+                    store.retire(output)
+            store.commit([], [], state, {}, {})
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""

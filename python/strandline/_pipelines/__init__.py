@@ -2,16 +2,29 @@
 
 | module | what it does |
 |---|---|
+| `grid` | the boundaries of windows |
+| `sql` | what DuckDB's parser says about a query |
 | `specs` | the description of a pipeline and its inputs, checked |
-| `windows` | decides which rows go into which call: a state machine without I/O |
+| `times` | converts a time column to milliseconds |
+| `fields` | joins the columns of rows that were read at different times |
+| `lanes` | the clock of one partition, and which of its rows are late |
+| `merge` | merges partitions by time, if there is no window |
+| `windows` | decides which rows go into which call |
+| `watermarks` | hands progress in time to the pipelines that read an output |
+| `idle` | advances the clocks of partitions that get no rows |
 | `columns` | gives an input its time, key and `columns=`, for topics and frames alike |
 | `duck` | checks the types that go into DuckDB and come out of it |
 | `query` | calls the user's SQL or function |
-| `inputs` | reads topics by offsets, and keeps tables |
-| `starts` | fixes where a first run or a preview begins |
-| `store` | writes output, rejected rows and the state in one transaction |
-| `runner` | the loop of steps |
-| `preview` | runs the query without writing, and checks that slices do not change its result |
+| `checks` | checks that slices do not change the result of a query |
+| `inputs` | reads topics and their watermarks by offsets, and keeps tables |
+| `starts` | decides whether a state is continued, and where a first run or a preview begins |
+| `store` | writes output, rejected rows, watermarks and the state in one transaction |
+| `topics` | tries the permissions and configs of the topics |
+| `steps` | reads, closes windows, calls the query and commits |
+| `runner` | the loop of steps, with its retries |
+| `preview` | runs the query without writing |
 | `live` | a pipeline in a thread, and its display |
 | `service` | `strandline run` |
+
+The modules from `lanes` to `idle` are state machines without I/O.
 """

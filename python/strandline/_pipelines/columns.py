@@ -9,84 +9,17 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._pipelines.lanes import OWN, TEXT, TIME, visible
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
-from strandline._pipelines.windows import OWN, TEXT, TIME
+from strandline._pipelines.times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
     from strandline._pipelines.specs import Spec
 
 # The identity of a table's row, and whether its record has no value.
 KEY, TOMBSTONE = OWN + "key", OWN + "tombstone"
-# Times beyond the years 1 to 9999 are taken for none.
-_FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
-_PARSED = pa.timestamp("us", "UTC")
-# Rewrites other forms of ISO 8601 to one that pyarrow reads.
-_REWRITES = [
-    (r"^(\d{4})(\d\d)(\d\d)($|[T ])", r"\1-\2-\3\4"),
-    (r"^(.{10}[T ]\d\d)(\d\d)", r"\1:\2"),
-    (r"^(.{10}[T ]\d\d:\d\d)(\d\d)", r"\1:\2"),
-    (r"^(.{19})[.,](\d{1,6})\d*", r"\1.\2"),
-    (r"^(\d{4}-\d\d-\d\d)$", r"\1T00"),
-    (r"^(.{10}[T ][\d:.]+)$", r"\1Z"),
-]
-
-
-def visible(table: pa.Table) -> pa.Table:
-    """Return a table without the columns that only the pipeline uses."""
-    return table.select([name for name in table.column_names if not name.startswith(OWN)])
-
-
-def is_text(kind: pa.DataType) -> bool:
-    """Return whether a type is text, in any layout."""
-    if pa.types.is_dictionary(kind):
-        return is_text(kind.value_type)
-    return kind in (pa.string(), pa.large_string(), pa.string_view())
-
-
-def parse_times(texts: Any) -> Any:
-    """Parse ISO 8601, or milliseconds. A time without a zone is in UTC, and any other text is null."""
-    texts = texts.cast(pa.large_string()).combine_chunks()
-    # A column of numbers is text if its sample has a text, or only nulls.
-    is_date = pc.match_substring_regex(texts, r"^(19|20)\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])$")
-    is_number = pc.and_not(pc.match_substring_regex(texts, r"^-?\d{1,15}(\.\d*)?$"), is_date)
-    if not pc.any(is_number).as_py():
-        return _parse_iso(texts)
-    millis = pc.floor(pc.if_else(is_number, texts, None).cast(pa.float64())).cast(pa.int64())
-    return pc.coalesce(pc.multiply(millis, 1000).cast(_PARSED), _parse_iso(pc.if_else(is_number, None, texts)))
-
-
-def _parse_iso(texts: Any) -> Any:
-    def attempt(texts: Any) -> Any:
-        with suppress(pa.ArrowInvalid):
-            return texts.cast(_PARSED)
-        if len(texts) == 1:
-            return pa.nulls(1, _PARSED)
-        return pa.concat_arrays([attempt(texts[: len(texts) // 2]), attempt(texts[len(texts) // 2 :])])
-
-    for zone in ("UTC", None):
-        # One text shows the form, because a cast that fails for all of them is slow.
-        with suppress(pa.ArrowInvalid):
-            texts[:1].cast(pa.timestamp("us", zone))
-            return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
-    texts = pc.ascii_upper(texts)
-    for pattern, replacement in _REWRITES:
-        texts = pc.replace_substring_regex(texts, pattern, replacement)
-    return attempt(texts)
-
-
-def _millis(times: Any, column: str, name: str) -> Any:
-    """Return the milliseconds of a time column."""
-    if pa.types.is_date(times.type):
-        times = times.cast(pa.timestamp("ms"))
-    if pa.types.is_timestamp(times.type):
-        times = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit="millisecond")
-        times = times.cast(pa.timestamp("ms"), safe=False).cast(pa.int64())
-    elif not (pa.types.is_integer(times.type) or pa.types.is_floating(times.type) or pa.types.is_null(times.type)):
-        sentence = f"column {column!r} of input {name!r} is {times.type}: a time is a timestamp, text or milliseconds"
-        raise PipelineError(sentence)
-    times = pc.floor(times.cast(pa.float64(), safe=False))
-    is_time = pc.and_(pc.greater_equal(times, float(_FIRST)), pc.less_equal(times, float(_LAST)))
-    return pc.if_else(is_time, times, None).cast(pa.int64())
+# The seconds since 1970 that look like a time, as for `Producer.send`: from 2001 to 2103.
+_SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
 def _found(table: pa.Table, column: str) -> str | None:
@@ -112,20 +45,32 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
 
     given = spec.rows.get(name) or spec.tables[name]
     texts = {}
+    _warn_of_hidden_fields(spec, name, table.column_names)
     if name in spec.tables:
         key = source_of(given.options, spec.tables[name].key)
-        table, identity = _keyed(name, given.topic, table, _found(table, key) or key)
+        table, identity = _keyed(spec, name, table, _found(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
         time = needed(spec.rows[name].time_source, "for its time")
-        if time == "timestamp" and "value.timestamp" in table.column_names:
-            sentence = f"the time of input {name!r} is the timestamp of each record, not its field timestamp"
-            warnings.warn(f'{sentence}: time="value.timestamp" takes the field', stacklevel=1)
         if time is not None and is_text(table[time].type):
             texts[time] = table[time]
             table = table.set_column(table.column_names.index(time), time, parse_times(table[time]))
-        times = pa.nulls(table.num_rows) if time is None else table[time]
-        table = table.append_column(TIME, _millis(times, str(time), name))
+        if time is not None and not is_time(kind := table[time].type):
+            raise PipelineError(
+                f"column {time!r} of input {name!r} is {kind}: a time is a timestamp, text or milliseconds"
+            )
+        table = table.append_column(TIME, _times(name, table, time))
+    else:
+        # The time only orders the rows, so the query gets its column as it is, and can do without it.
+        time = _found(table, source := spec.rows[name].time_source)
+        if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
+            time = None
+            if source != "timestamp" and not lacks_fields:
+                sentence = (
+                    f"input {name!r} has no column {source!r} with times, so its partitions are not merged by time"
+                )
+                warnings.warn(f"{sentence}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
+        table = table.append_column(TIME, _times(name, table, time))
     sources = {it: it for it in table.column_names}
     if (columns := given.options.get("columns")) is not None:
         chosen = {it: found for it, source in columns.items() if (found := needed(source, "for columns="))}
@@ -137,34 +82,78 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
     return table
 
 
-def _keyed(name: str, topic: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
+def _times(name: str, table: pa.Table, column: str | None) -> Any:
+    """Return the milliseconds of a time column; nulls if there is none."""
+    if column is None:
+        return pa.nulls(table.num_rows, pa.int64())
+    times = millis_of(parse_times(table[column]) if is_text(table[column].type) else table[column])
+    if (pc.max(times).as_py() or 0) in _SECONDS:
+        sentence = (
+            f"column {column!r} of input {name!r} has times of 10 digits, which are read as milliseconds, in 1970"
+        )
+        warnings.warn(f"{sentence}: multiply seconds by 1000, or send them as ISO 8601", stacklevel=1)
+    return times
+
+
+def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
+    """Warn if a name that the pipeline may use means a column of the record, although the values have such a field."""
+    chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
+    used = spec.sql.words if chosen is None and spec.sql is not None else {*(chosen or {}).values()} or {*columns}
+    is_timed = name in spec.rows and spec.window is not None and spec.rows[name].time_source == "timestamp"
+    if name in spec.rows and spec.window is not None and chosen is None and spec.sql is not None:
+        is_meant = spec.rows[name].time_source == "window_end"
+        if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
+            sentence = f"the column window_end of input {name!r} is a field, not the end of its window"
+            warnings.warn(f"{sentence}: leave the field out or rename it with columns=", stacklevel=1)
+    for column in OF_RECORDS:
+        if column not in columns or (field := f"value.{column}") not in columns:
+            continue
+        if column == "timestamp" and is_timed:
+            sentence = f"the time of input {name!r} is the timestamp of each record, not its field timestamp"
+            warnings.warn(f'{sentence}: time="value.timestamp" takes the field', stacklevel=1)
+        elif column in used and (field not in used or (chosen is None and spec.sql is None)):
+            sentence = f"the column {column} of input {name!r} is that of each record, not its field {column}"
+            warnings.warn(f'{sentence}: the field is "{field}", and columns= can rename it', stacklevel=1)
+
+
+def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
     """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
-    keys = table[KEY]
+    keys, given = table[KEY], spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else _as_bytes(keys)
-    has_column = column in table.column_names
-    if has_column:
-        identity = pc.coalesce(identity, _as_bytes(table[column])) if identity.null_count else identity
-        is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
-        if not pc.any(is_lacking).as_py():
-            return table, identity
-        keys = pc.if_else(is_lacking, keys, None)
+    if column in table.column_names and pa.types.is_null(table[column].type):
+        table = table.drop_columns(column)
     advice = f'give input {name!r} a key_format such as "int64"'
-    try:
-        values = keys.cast(pa.large_string()) if is_bytes else keys
-    except pa.ArrowInvalid:
-        values = None
-    if values is None or (is_bytes and pc.any(pc.starts_with(values, "\0")).as_py()):
-        sentence = f"the keys of topic {topic} are no text, and its values lack {column!r}: {advice}"
-        raise PipelineError(sentence)
-    if not has_column:
+    if column not in table.column_names:
+        if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
+            raise PipelineError(
+                f"the keys of topic {given.topic} are no text, and its values lack {column!r}: {advice}"
+            )
         return table.append_column(column, values), identity
-    try:
-        values = pc.coalesce(table[column], values.cast(table[column].type))
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-        sentence = f"a value of topic {topic} lacks {column!r}, and its key is no {table[column].type}"
-        raise PipelineError(f"{sentence}: {advice}") from error
-    return table.set_column(table.column_names.index(column), column, values), identity
+    identity = pc.coalesce(identity, _as_bytes(table[column])) if identity.null_count else identity
+    is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    if not pc.any(is_lacking).as_py():
+        return table, identity
+    keys, kind = pc.if_else(is_lacking, keys, None), table[column].type
+    if (values := _key_as(keys, kind)) is None:
+        if given.options["errors"] != "null":
+            raise PipelineError(f"a value of topic {given.topic} lacks {column!r}, and its key is no {kind}: {advice}")
+        # A key that cannot be decoded is null, as the value is that it should have replaced.
+        distinct = pc.unique(keys)
+        each = (_key_as(distinct[at : at + 1], kind) or pa.nulls(1, kind) for at in range(len(distinct)))
+        values = pa.concat_arrays(list(each)).take(pc.index_in(keys, distinct))
+    return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
+
+
+def _key_as(keys: Any, kind: pa.DataType) -> Any:
+    """Convert the keys of records; return `None` if one does not fit. Bytes are read as text."""
+    with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):
+        if pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type):
+            keys = keys.cast(pa.large_string())
+            if pc.any(pc.starts_with(keys, "\0")).as_py():
+                return None
+        return keys.cast(kind)
+    return None
 
 
 def _as_bytes(values: Any) -> Any:

@@ -5,73 +5,69 @@ from __future__ import annotations
 import base64
 import logging
 import math
-import re
-import time
-from functools import partial
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline import _reading, errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
-from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table
-from strandline._pipelines.windows import ERROR, OFFSET, PARTITION, STAMP, concat
-from strandline.errors import InvalidRecordError
+from strandline._pipelines.fields import column_names, concat, conformed, joined, paths
+from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
+from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
+from strandline._pipelines.times import is_text
+from strandline._pipelines.watermarks import Upstream, topic_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Iterator
 
     from strandline._pipelines.specs import Spec
+    from strandline._strandline import NativeScan
     from strandline.scan import Scan
 
 LOG = logging.getLogger("strandline")
 Ranges = dict[int, tuple[int, int]]
-# How often JSON is sampled for fields that have no column, in seconds.
-_SAMPLE_INTERVAL = 10.0
+# The most fields that are added to those of the first records. Objects that are used as maps have names without end.
+MAX_ADDED = 1000
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
-# What a scan raises if the values in its sample are all undecodable.
-_NO_COLUMNS = re.compile(r"no record is a JSON object|no value of topic \S+ has a schema")
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
-    """Split the rows of a scan, whose partitions follow one another."""
-    first = 0
-    for count in pc.value_counts(table[PARTITION]).to_pylist():
-        yield count["values"], table.slice(first, count["counts"])
-        first += count["counts"]
+    """Split the rows of a scan, whose partitions follow one another in ascending order."""
+    while table.num_rows:
+        partition = table[PARTITION][0].as_py()
+        count = count_before(table[PARTITION], partition + 1)
+        yield partition, table[:count]
+        table = table[count:]
 
 
-def _samples(ranges: Ranges) -> Iterator[Ranges]:
-    """Cut offsets into parts of which a scan's sample has each record."""
-    for partition, (start, end) in ranges.items():
-        yield from ({partition: (first, min(end, first + _SAMPLE))} for first in range(start, end, _SAMPLE))
+def topic_id(scan: Scan) -> str | None:
+    """Return the id of a scan's topic, which changes if the topic is created again."""
+    found: str | None = scan._native.state()["topic_id"]
+    return found
 
 
-def _paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
-    """Yield the names of fields, and of those within them."""
-    for field in fields:
-        yield prefix + field.name
-        kind = field.type
-        while pa.types.is_list(kind) or pa.types.is_large_list(kind):
-            kind = kind.value_type
-        if pa.types.is_struct(kind):
-            yield from _paths(kind, f"{prefix}{field.name}.")
+def _inferred(scan: NativeScan) -> pa.Schema:
+    """Return the fields that a scan has inferred. One without a value has the type null."""
+    return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
 
 
-def _fields_of(scan: Scan) -> pa.Schema | None:
-    """Return the fields of the values that a scan has inferred, if there are any."""
-    schema = scan.schema
-    state = scan._native.state()
-    if not (columns := [(name, index) for name, index in state["columns"] if isinstance(index, int)]):
-        return None
-    # A column's name does not show whether the scan has added its prefix `value.`.
-    names = pa.ipc.read_schema(pa.py_buffer(state["json"])).names
-    return pa.schema([schema.field(name).with_name(names[index]) for name, index in columns])
+def _loaded(text: str | None) -> pa.Schema | None:
+    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
+
+
+def _saved(fields: pa.Schema | None) -> str | None:
+    return base64.b64encode(fields.serialize()).decode() if fields else None
 
 
 class Reader:
-    """Reads one input."""
+    """Reads one input.
+
+    The fields of JSON continue from step to step. Those that have a value in the first sample keep their types. Any
+    other field gets the type of its first value, and is widened as in a scan.
+    """
 
     def __init__(self, spec: Spec, name: str, client: Any, saved: dict[str, Any] | None = None) -> None:
         """Create it, with the topic id and the columns that `state()` has returned."""
@@ -80,32 +76,40 @@ class Reader:
         self.topic = client.topic(self.input.topic)
         self.options = dict(self.input.options)
         self.partitions = self.options.pop("partitions", None)
-        self.wants_headers = "headers" in (self.options.pop("columns", None) or {}).values()
+        chosen = self.options.pop("columns", None)
+        self.wants_headers = "headers" in (chosen or {}).values()
         # A table is read from its beginning at each start, so its topic may be another one.
         saved = (
             saved if saved and saved["topic"] == self.input.topic and saved["value"] == self.options["value"] else {}
         )
         self.topic_id: str | None = saved.get("id") if name in spec.rows else None
-        self.fields: pa.Schema | None = None
-        if (given := self.options.pop("schema", None)) is not None:
-            self.fields = pa.schema(given)
-        elif saved.get("fields"):
-            self.fields = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(saved["fields"])))
+        given = self.options.pop("schema", None)
+        self.fields = _loaded(saved.get("fields")) if given is None else pa.schema(given)
+        # The fields of the first sample.
+        self._fixed = (_loaded(saved.get("fixed")) if given is None else None) or self.fields
         self._has_fields = self.options["value"] in ("json", "schema", "debezium")
+        self._infers = self.options["value"] == "json" and given is None
         self._empty: pa.Table | None = None
-        is_inferred = self.options["value"] == "json" and given is None and not self.input.options.get("columns")
-        self._next_sample = 0.0 if is_inferred else math.inf
-        self._left_out: set[str] = set()
+        main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
+        # The columns that the input names, and whether it needs no others.
+        self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
+        self._wanted = None if chosen is None else {main, *self._named}
+        self._has_searched = self._is_full = False
 
     def state(self) -> dict[str, Any]:
         """Return what stays the same after a restart."""
-        fields = self.fields and base64.b64encode(self.fields.serialize()).decode()
         return {
             "topic": self.input.topic,
             "id": self.topic_id,
             "value": self.options["value"],
-            "fields": fields or None,
+            "fields": _saved(self.fields),
+            "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
         }
+
+    @property
+    def has_columns(self) -> bool:
+        """Whether the columns of the input are known."""
+        return self.fields is not None or not self._has_fields
 
     def bounds(self, start: Any = "earliest", end: Any = "latest", isolation: str = "read_committed") -> Ranges:
         """Return the offsets between two positions, by partition."""
@@ -113,66 +117,81 @@ class Reader:
         return self._checked(scan).ranges
 
     def _checked(self, scan: Scan) -> Scan:
-        topic_id = scan._native.state()["topic_id"]
-        if self.topic_id not in (None, topic_id):
+        found = topic_id(scan)
+        if self.topic_id not in (None, found):
             problem = f"topic {self.input.topic} was deleted and created again"
             if isinstance(self.input, Table):
                 raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: start it again")
             raise self.spec.needs_reset(problem)
-        self.topic_id = topic_id
+        self.topic_id = found
         return scan
 
     def _scan(self, ranges: Ranges, **options: Any) -> Scan:
         start, end = ({partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1))
-        return self._checked(self.topic.scan(start, end, partitions=sorted(ranges), **options))
+        options |= {"tombstones": TOMBSTONE if isinstance(self.input, Table) else None, "headers": self.wants_headers}
+        scan = self._checked(self.topic.scan(start, end, partitions=sorted(ranges), **self.options | options))
+        for partition, (first, last) in ranges.items():
+            if isinstance(self.input, Rows) and first < last and scan.ranges.get(partition) != (first, last):
+                raise self.spec.needs_reset(f"offset {first} of {self.input.topic}-{partition} is not in the log")
+        return scan
 
-    def _infer(self, ranges: Ranges) -> None:
-        """Fix the fields, by a sample of the whole topic, or else by the first of these records that have some."""
-        if self.fields is not None or not self._has_fields:
-            return
-        self._note_fields(partial(self.topic.scan, partitions=self.partitions))
-        for part in _samples(ranges) if self.options["value"] == "json" else ():
+    def _begin(self) -> None:
+        """Take the first fields from a sample of the whole topic. Search all records for a named one that it lacks."""
+        if not self.has_columns:
+            # If no value gives columns, reading the records applies `errors=` to them.
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)
+                if self._infers:
+                    self._continue_with(_inferred(scan._native))
+                else:
+                    self._with_known_fields(self._without_errors(scan.schema.empty_table()))
+        if self._infers and self.fields is not None and not self._has_searched:
+            self._has_searched = True
+            if self._named - {*OF_RECORDS, *self.fields.names, *(f"value.{it}" for it in self.fields.names)}:
+                self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=self.fields)._native)
+
+    def _widen(self, scan: NativeScan) -> None:
+        """Continue the fields with those of all records of a scan."""
+        try:
+            self._continue_with(_inferred(scan.widened()))
+        except ValueError as error:
             if self.fields is None:
-                self._note_fields(partial(self._scan, part))
+                raise
+            self._leave_out(str(error))
 
-    def _note_fields(self, scan_with: Callable[..., Scan]) -> None:
-        try:
-            scan = scan_with(**self.options)
-        except ValueError as error:
-            # Reading those records applies `errors=` to them.
-            if _NO_COLUMNS.search(str(error)):
-                return
-            raise
-        if (fields := _fields_of(scan)) is not None:
-            self.fields, self._empty = fields, None
-
-    def _warn_of_new_fields(self, ranges: Ranges) -> None:
-        """Log the fields in a sample of these records that the inferred columns leave out, each once."""
-        if self.fields is None or time.monotonic() < self._next_sample or all(a >= b for a, b in ranges.values()):
+    def _continue_with(self, found: pa.Schema) -> None:
+        if not found.names:
             return
-        self._next_sample = time.monotonic() + _SAMPLE_INTERVAL
-        try:
-            found = _fields_of(self._scan(ranges, value="json", errors="null"))
-        except ValueError as error:
-            if _NO_COLUMNS.search(str(error)):
-                return
-            raise
-        if new := sorted({*_paths(found or ())} - {*_paths(self.fields)} - self._left_out):
-            self._left_out.update(new)
-            LOG.warning(
-                "pipeline %r leaves out the fields %s of %s, because its columns were inferred from earlier records: "
-                "give the input a schema",
-                *(self.spec.name, ", ".join(new[:10]), self.input.topic),
-            )
-        # Objects that are used as maps have new names without end.
-        if len(self._left_out) > 100:
-            self._next_sample = math.inf
+        if (wanted := self._wanted) is not None:
+            kept = [it for it in found if it.name in wanted or f"value.{it.name}" in wanted]
+            # The key of a table comes from its records until a value has it.
+            keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
+            kept += [pa.field(it, pa.null()) for it in keys if it not in (*OF_RECORDS, *found.names) and "." not in it]
+            # A text takes any value, and shows that the values have fields.
+            found = pa.schema(kept or [found.field(0).with_type(pa.string())])
+        if self.fields is None or self._fixed is None:
+            self.fields = self._fixed = found
+        else:
+            kinds = [pa.struct(it) for it in (self.fields, found, self._fixed)]
+            fields = pa.schema(joined(kinds[0], kinds[1], kinds[2]))
+            if len([*paths(fields)]) > len([*paths(self._fixed)]) + MAX_ADDED:
+                fields = pa.schema(joined(kinds[0], kinds[1], kinds[2], grows=False))
+                self._leave_out(f"its values have more than {MAX_ADDED} new fields: give the input a schema")
+            if changed := [it.name for it in fields if it not in list(self.fields)]:
+                LOG.info("pipeline %r has new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
+            self.fields = fields
+        self._empty = None
+
+    def _leave_out(self, reason: str) -> None:
+        if not self._is_full:
+            LOG.warning("pipeline %r leaves out new fields of %s, because %s", self.spec.name, self.input.topic, reason)
+        self._is_full = True
 
     def empty(self) -> pa.Table:
         """Return the columns of the input, without rows."""
         if self._empty is None:
-            self._infer({})
-            if self.fields is None and self._has_fields:
+            self._begin()
+            if not self.has_columns:
                 sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
                 raise PipelineError(f"{sentence}: give the input a schema")
             self._empty = self.read({index: (end, end) for index, (_, end) in self.bounds().items()}).slice(0, 0)
@@ -180,37 +199,59 @@ class Reader:
 
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows at these offsets."""
-        self._infer(ranges)
-        is_json = self.options["value"] == "json"
-        table = self._records(ranges)
-        self._warn_of_new_fields(ranges)
+        self._begin()
+        try:
+            table = self._json(ranges) if self.options["value"] == "json" else self._records(ranges)
+        except errors.InvalidRecordError as error:
+            raise self._unreadable(error) from error
         own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         own[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
             own[ERROR] = pc.binary_join_element_wise("undecodable", reasons, ": ")
-            table = self._without_errors(table.drop_columns("error"))
-        if not is_json and self._has_fields:
+        table = self._without_errors(table)
+        if self.options["value"] != "json" and self._has_fields:
             table = self._with_known_fields(table)
         if isinstance(self.input, Table):
             own[KEY] = table["key"]
         for name, column in own.items():
             table = table.append_column(name, column)
-        return shaped(self.spec, self.name, table, lacks_fields=self._has_fields and self.fields is None)
+        return shaped(self.spec, self.name, table, lacks_fields=not self.has_columns)
+
+    def _json(self, ranges: Ranges) -> pa.Table:
+        """Return the table of a scan of JSON that continues from the known fields."""
+        scan = self._scan(ranges, schema=self.fields or pa.schema([]))
+        if not self._infers:
+            return scan.to_pyarrow()
+        native = scan._native.continued()
+        if self._wanted is not None and self.fields is not None:
+            # A scan of chosen columns ignores other fields.
+            native = native.select(scan.columns)
+        reader = native.batches(False, whole=True)
+        batches = [pa.record_batch(batch) for batch in reader]
+        if not reader.outgrown:
+            return conformed(pa.Table.from_batches(batches, _reading.schema(native)), scan.schema)
+        del batches
+        self._widen(native)
+        self._begin()
+        return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
 
     def _records(self, ranges: Ranges) -> pa.Table:
-        """Return the table of a scan of these offsets."""
-        schema = (self.fields or pa.schema([])) if self.options["value"] == "json" else None
+        """Return the table of a scan whose values are no JSON."""
         try:
-            return self._table(ranges, schema=schema)
-        except InvalidRecordError as error:
-            raise self._unreadable(error) from error
+            return self._scan(ranges).to_pyarrow()
         except ValueError as error:
-            if not _NO_COLUMNS.search(str(error)):
+            if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise
+            # A wrong argument fails again here. Otherwise no value of the sample has a schema.
+            table = self._scan(ranges, value="binary").to_pyarrow()
             if sum(end - start for start, end in ranges.values()) > _SAMPLE:
-                return concat([self._records(part) for part in _samples(ranges)])
-            table = self._table(ranges, value="binary")
+                starts = [
+                    (index, at, end) for index, (start, end) in ranges.items() for at in range(start, end, _SAMPLE)
+                ]
+                return concat(
+                    [self._records({index: (at, min(end, at + _SAMPLE))}) for index, at, end in sorted(starts)]
+                )
             is_junk, table = table["value"].is_valid(), table.drop_columns("value")
             if self.options["errors"] == "raise" and pc.any(is_junk).as_py():
                 raise self._unreadable(error) from error
@@ -219,30 +260,30 @@ class Reader:
             found = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
             return table.drop_columns("error").append_column("error", pc.if_else(is_junk, found, table["error"]))
 
-    def _table(self, ranges: Ranges, **options: Any) -> pa.Table:
-        tombstones = TOMBSTONE if isinstance(self.input, Table) else None
-        scan = self._scan(ranges, **self.options | options, tombstones=tombstones)
-        for partition, (start, end) in ranges.items():
-            if isinstance(self.input, Rows) and start < end and scan.ranges.get(partition) != (start, end):
-                raise self.spec.needs_reset(f"offset {start} of {self.input.topic}-{partition} is not in the log")
-        return scan.select([it for it in scan.columns if it != "headers" or self.wants_headers]).to_pyarrow()
-
     def _unreadable(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
         advice = f'give input {self.name!r} a schema that fits, or errors="{policy}"'
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
 
     def _without_errors(self, table: pa.Table) -> pa.Table:
-        """Name the fields as a scan without the column `error` does."""
+        """Return the columns that a scan without the column `error` has."""
+        if self.options["errors"] != "column":
+            return table
+        table = table.drop_columns("error")
         if self.options["value"] != "json":
             return table.rename_columns(["error" if it == "value.error" else it for it in table.column_names])
-        names = iter(column_names(self.fields.names if self.fields else []))
+        names = iter(self.field_columns().names)
         return table.rename_columns([it if it in OF_RECORDS else next(names) for it in table.column_names])
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
-        own = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)]
-        table = concat([table.select(own).slice(0, 0), self.field_columns().empty_table(), table])
+        own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
+        for at, it in enumerate(table.schema):
+            # A scan makes text of a field that no schema declares and that has no value.
+            may_be_undeclared = self.options["value"] == "debezium" or it.name in known.names
+            if may_be_undeclared and it.name not in own and is_text(it.type) and table[at].null_count == len(table):
+                table = table.set_column(at, it.name, pa.nulls(table.num_rows))
+        table = concat([table.select(own).slice(0, 0), known.empty_table(), table])
         unprefixed = {f"value.{name}": name for name in OF_RECORDS}
         fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
         if fields and pa.schema(fields) != self.fields:
@@ -255,15 +296,47 @@ class Reader:
         return pa.schema(map(pa.Field.with_name, fields, column_names([it.name for it in fields])))
 
 
-def column_names(fields: list[str]) -> list[str]:
-    """Return the names that a scan gives to the columns of these fields."""
-    taken = dict.fromkeys(OF_RECORDS)
-    for name in fields:
-        column = name
-        while column in taken:
-            column = f"value.{column}"
-        taken[column] = None
-    return list(taken)[len(OF_RECORDS) :]
+class WatermarkReader:
+    """Reads the watermarks of the pipelines that write an input of rows."""
+
+    def __init__(self, reader: Reader, column: str) -> None:
+        """Create it for the input's time column, as the writers name it."""
+        self.reader, self.upstream = reader, Upstream(column)
+        self.topic = reader.client.topic(topic_of(reader.input.topic))
+        self.exists, self._is_denied = False, False
+        self._id: str | None = None
+        self._next = 0
+
+    def read(self) -> bool:
+        """Read the new watermarks. Return whether these include one for each record of the input that is visible."""
+        if self._is_denied:
+            return True
+        try:
+            written = self.topic.scan(columns=["offset"], isolation="read_uncommitted")
+            if (found := topic_id(written)) != self._id:
+                self.upstream, self._id, self._next = Upstream(self.upstream.column), found, 0
+            self.exists, (first, end) = True, written.ranges[0]
+            if self._next < end:
+                scan = self.topic.scan(max(self._next, first), partitions=[0], columns=["offset", "value"])
+                for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
+                    self.upstream.add(offset, value, self.reader.topic_id)
+                self._next = scan.ranges[0][1]
+            return bool(self._next >= end)
+        except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
+            pass
+        except errors.TopicAuthorizationFailedError:
+            # The broker does not say whether the topic exists, unless the client may describe it.
+            level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
+            sentence = "pipeline %r may not read topic %s, so it takes no watermarks from a pipeline that writes %s"
+            LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
+        self.upstream, self.exists, self._next = Upstream(self.upstream.column), False, 0
+        return True
+
+
+def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, WatermarkReader]:
+    """Return a reader for each input whose time is a field. The timestamp of a result is the time of its writing."""
+    times = {name: column for name, column in spec.times().items() if column != "timestamp"}
+    return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}
 
 
 def last_of_each_key(rows: pa.Table, keys: Any) -> pa.Table:
@@ -295,9 +368,18 @@ class KeptTable:
             for partition, (first, end) in ends.items()
             if (start := max(first, self.next.get(partition, 0))) < end
         }:
-            for partition, rows in by_partition(self.reader.read(unread)):
+            table = self.reader.read(unread)
+            if self._records is not None and self._key_type(self._records) != self._key_type(table):
+                # The keys of the records have stood in for a field that has got its first value.
+                self.next, self._records, self._has_moved_keys = {}, None, False
+                continue
+            for partition, rows in by_partition(table):
                 self._apply(partition, rows.filter(rows[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
+
+    def _key_type(self, rows: pa.Table) -> pa.DataType | None:
+        key = self.reader.spec.tables[self.reader.name].key
+        return rows[key].type if key in rows.column_names else None
 
     def update(self, ends: Ranges) -> pa.Table:
         """Read up to the ends of these offsets, and return the table."""

@@ -65,7 +65,7 @@ class LivePipeline:
 
     def _run(self) -> None:
         try:
-            self._runner.run(until_latest=False)
+            self._runner.run()
         except BaseException as error:  # status, wait and stop raise it
             if isinstance(error, ClosedError) and not self._runner.has_query_failed:
                 LOG.info("pipeline %r has stopped with its cluster", self._key[1])
@@ -119,6 +119,7 @@ class LivePipeline:
         state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
         state = state if self._error is None else f"failed: {self._error}"
         counts = f"{status.read:,} read, {status.written:,} written, {status.rejected:,} rejected, lag {status.lag:,}"
+        counts += f", {status.waiting:,} waiting in open windows" if status.waiting else ""
         return f"Pipeline {self._key[1]!r}: {state}; {counts}"
 
     def _repr_html_(self) -> str:

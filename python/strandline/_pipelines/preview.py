@@ -1,50 +1,58 @@
-"""Runs a pipeline's query without writing, and checks that its result does not depend on how the rows are sliced."""
+"""Runs a pipeline's query without writing, on the rows that a run would give it."""
 
 from __future__ import annotations
 
-import itertools
 import warnings
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._pipelines.columns import KEY, TOMBSTONE, is_text, parse_times, shaped
-from strandline._pipelines.inputs import KeptTable, Reader, by_partition, column_names, last_of_each_key
+from strandline._pipelines.checks import Tables, dependence, slices
+from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
+from strandline._pipelines.fields import column_names, concat
+from strandline._pipelines.inputs import KeptTable, Reader, by_partition, last_of_each_key, watermark_readers
+from strandline._pipelines.lanes import ERROR, NEVER, OFFSET, PARTITION, REASON, STAMP
+from strandline._pipelines.merge import ranked
 from strandline._pipelines.query import to_table
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
-from strandline._pipelines.starts import first_ranges, fixed
-from strandline._pipelines.windows import (
-    ERROR,
-    NEVER,
-    OFFSET,
-    PARTITION,
-    REASON,
-    STAMP,
-    TIME,
-    Call,
-    Start,
-    Windows,
-    concat,
-    floor,
-)
-from strandline.errors import UnknownTopicOrPartitionError
+from strandline._pipelines.starts import continued, first_ranges, fixed
+from strandline._pipelines.store import last_state
+from strandline._pipelines.times import is_text, parse_times
+from strandline._pipelines.windows import Start, Windows
+from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from strandline._pipelines.query import Query
     from strandline._pipelines.specs import Spec
+    from strandline._pipelines.watermarks import Upstream
 
 # Into how many slices the rows are cut for the check.
 PIECES = 5
-Tables = dict[str, pa.Table]
 
 
-def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Tables, Start]:
-    """Return the rows between two positions, the tables, and the start."""
-    readers = {name: Reader(spec, name, client) for name in [*spec.rows, *spec.tables]}
+class Inputs(NamedTuple):
+    """All that a preview has read."""
+
+    rows: Tables
+    tables: Tables
+    start: Start
+    upstreams: dict[str, Upstream]
+
+
+def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
+    """Return the rows between two positions and the tables, with the columns that the next run would have."""
+    saved = {}
+    # A state that cannot be continued needs a reset, which forgets the columns.
+    with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
+        found = continued(spec, client, last_state(spec, client) or {}).get("inputs", {})
+        saved = {name: {**it, "id": None} for name, it in found.items()}
+    readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
     until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
     rows = {}
@@ -52,7 +60,11 @@ def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> tuple[Tables, Ta
         table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
         table = table if until is None else table.filter(pc.less(table[STAMP], until))
         rows[name] = concat([readers[name].empty(), table])
-    return rows, {name: _table(readers[name]) for name in spec.tables}, begin
+    watermarks = watermark_readers(spec, readers)
+    for reader in watermarks.values():
+        reader.read()
+    tables = {name: _table(readers[name]) for name in spec.tables}
+    return Inputs(rows, tables, begin, {name: reader.upstream for name, reader in watermarks.items()})
 
 
 def _table(reader: Reader) -> pa.Table:
@@ -70,14 +82,14 @@ def _table(reader: Reader) -> pa.Table:
     return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
 
 
-def of_frames(spec: Spec, frames: Mapping[str, Any]) -> tuple[Tables, Tables, Start]:
+def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
     """Return frames as rows of one partition, and as tables."""
     if set(frames) != {*spec.rows, *spec.tables}:
         sentence = f"the frames are for {list(frames)}: pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(sentence)
     given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
-    return {name: given[name] for name in spec.rows}, tables, Start()
+    return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {})
 
 
 def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
@@ -125,92 +137,26 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
     return typed
 
 
-def preview(spec: Spec, query: Query, rows: Tables, tables: Tables, start: Start, check: bool) -> Tables:
+def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     """Return the results by topic, with the windows that are still open."""
     windows, reasons = Windows(spec, query.wants_windows), Counter[str]()
-    windows.start = start
-    for name, table in rows.items():
+    windows.start = inputs.start
+    for name, table in inputs.rows.items():
         for partition, part in by_partition(table):
-            windows.open(name, partition, 0)
-            rejected = windows.add((name, partition), part, part[OFFSET][-1].as_py() + 1)
+            first, end = part[OFFSET][0].as_py(), part[OFFSET][-1].as_py() + 1
+            windows.open(name, partition, first)
+            published = inputs.upstreams[name].published(partition, first, end) if name in inputs.upstreams else None
+            rejected = windows.add((name, partition), part if spec.window else ranked(part), end, published)
             if rejected is not None:
                 reasons.update(reason.partition(":")[0] for reason in rejected[REASON].to_pylist())
     if reasons:
         counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
-        total = sum(table.num_rows for name, table in rows.items() if spec.reports_rejections(name))
+        total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
         sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
         advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
         warnings.warn(sentence + advice, stacklevel=4)
-    empty = {name: table.slice(0, 0) for name, table in rows.items()}
-    whole, pieces = _calls(windows)
-    results = query(whole, empty, tables)
-    # A query that reads its own output sees other rows in each call.
-    if check and len(pieces) > 1 and not any(table.topic in results for table in spec.tables.values()):
-        sliced = [query(call, empty, tables) for call in pieces]
-        for topic in {*results, *itertools.chain(*sliced)}:
-            expected = [results[topic]] if topic in results else []
-            _compare(spec, expected, [result[topic] for result in sliced if topic in result], len(pieces))
+    run = partial(query, empty={name: table.slice(0, 0) for name, table in inputs.rows.items()}, tables=inputs.tables)
+    results = run(whole := windows.whole())
+    if check and (problem := dependence(spec, results, slices(query, whole, PIECES), run)) is not None:
+        raise PipelineError(f"{problem}. check=False skips this")
     return results
-
-
-def _calls(windows: Windows) -> tuple[Call, list[Call]]:
-    """Return one call with all rows, and several that have them together."""
-    names, size = list(windows.spec.rows), windows.spec.window
-    if size is None:
-        whole = next(windows.calls(), Call({name: [] for name in names}))
-        joined = {name: concat(parts) for name, parts in whole.rows.items() if parts}
-
-        def piece(table: pa.Table, index: int) -> pa.Table:
-            return table[table.num_rows * index // PIECES : table.num_rows * (index + 1) // PIECES]
-
-        calls = [{name: [piece(joined[name], at)] if name in joined else [] for name in names} for at in range(PIECES)]
-        return whole, [Call(rows) for rows in calls if any(part.num_rows for parts in rows.values() for part in parts)]
-    first, last = windows.span()
-    if first >= last:
-        return Call({name: [] for name in names}), []
-    times = [floor(table[TIME], size).combine_chunks() for lane in windows.lanes.values() for table in lane.held]
-    starts = pa.concat_arrays(times).unique().sort()
-    starts = starts.filter(pc.greater_equal(starts, first))
-    cuts = sorted({*(starts[len(starts) * index // PIECES].as_py() for index in range(PIECES)), last})
-    found = [windows.slice(start, end) for start, end in [(first, last), *itertools.pairwise(cuts)]]
-    whole, *pieces = (call for call in found if call is not None)
-    return whole, pieces
-
-
-def _compare(spec: Spec, whole: list[pa.Table], sliced: list[pa.Table], count: int) -> None:
-    rows = [sum(table.num_rows for table in tables) for tables in (whole, sliced)]
-    problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {count} slices"
-    if rows[0] == rows[1]:
-        if not rows[0]:
-            return
-        both = concat([table for table in whole + sliced if table.num_rows])
-        if (column := _first_difference(both[: rows[0]], both[rows[0] :])) is None:
-            return
-        problem = f"other values of {column!r} in {count} slices than at once"
-    advice = "group by window_start" if spec.window else "aggregates need a window"
-    others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
-    sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
-    raise PipelineError(f"{sentence}: {advice}; {others}. check=False skips this")
-
-
-def _first_difference(one: pa.Table, other: pa.Table) -> str | None:
-    """Return a column in which two tables differ, apart from the order of rows and the rounding of sums."""
-    unsortable = (pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
-    flat = [it for it in one.schema if not any(of(it.type) for of in unsortable)]
-    order = [(it.name, "ascending") for it in sorted(flat, key=lambda it: pa.types.is_floating(it.type))]
-    if order:
-        one, other = one.sort_by(order), other.sort_by(order)
-    for field in one.schema:
-        left, right = one[field.name], other[field.name]
-        if pa.types.is_floating(field.type):
-            tolerance = pc.multiply(pc.add(pc.abs(left), 1.0), 1e-9 if field.type == pa.float64() else 1e-4)
-            is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
-            if is_far or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True)):
-                return str(field.name)
-        elif not left.equals(right) and (field in flat or _texts(left) != _texts(right)):
-            return str(field.name)
-    return None
-
-
-def _texts(column: Any) -> list[str]:
-    return sorted(map(repr, column.to_pylist()))

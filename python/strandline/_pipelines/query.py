@@ -11,17 +11,20 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from strandline._frames import exported
 from strandline._optional import needs
-from strandline._pipelines.columns import visible
 from strandline._pipelines.duck import for_sql, of_relation
+from strandline._pipelines.fields import as_text, concat, conformed
+from strandline._pipelines.lanes import OWN, TIME, floor, visible
 from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.windows import INSTANT, OFFSET, PARTITION, TIME, concat, floor
+from strandline._pipelines.times import millis_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from strandline._pipelines.grid import Grid
     from strandline._pipelines.specs import Spec
     from strandline._pipelines.windows import Call
 
@@ -32,8 +35,8 @@ _NULLABLE = {
 _NULLABLE[pa.bool_()] = "boolean"
 # Marks a column of text that is written as the JSON that it is.
 _JSON = {"ARROW:extension:name": "arrow.json"}
-_USES_WINDOWS = re.compile(r"\b(from|join)\s+windows\b|,\s*windows\b", re.IGNORECASE)
-_DEFINES_WINDOWS = re.compile(r"\bwindows\s*(\([^()]*\)\s*)?\bas\s*((not\s+)?materialized\s*)?\(", re.IGNORECASE)
+# The topic of the result of a pipeline without an output, which can only be previewed.
+NO_TOPIC = ""
 
 
 def _changes_as_object(kind: pa.DataType) -> bool:
@@ -71,8 +74,13 @@ def _durations(column: str, intervals: list[Any]) -> pa.Array:
     return pa.array(micros, pa.duration("us"))
 
 
-def to_table(frame: Any, what: str, keys: Sequence[str] = (), value_format: str = "json") -> pa.Table:
-    """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key."""
+def to_table(
+    frame: Any, what: str, keys: Sequence[str] = (), value_format: str = "json", is_exact: bool = False
+) -> pa.Table:
+    """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key.
+
+    A frame without rows may lack them, unless its columns are `is_exact`.
+    """
     polars, pandas = sys.modules.get("polars"), sys.modules.get("pandas")
     duckdb, is_json = sys.modules.get("duckdb"), value_format in ("json", "json-schema")
     if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
@@ -93,7 +101,7 @@ def to_table(frame: Any, what: str, keys: Sequence[str] = (), value_format: str 
     table = pa.table(converted)
     if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
         raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
-    if missing := [name for name in keys if name not in table.column_names and table.num_rows]:
+    if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
         raise PipelineError(f"key: {what} has no column {missing[0]!r}: it has {', '.join(table.column_names)}")
     fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
@@ -120,11 +128,11 @@ class Query:
         """Check that the query has a parameter for each input."""
         self.spec = spec
         self._connection: Any = None
+        self._has_ends = False
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
-            needs("duckdb", "a pipeline in SQL")
-            is_given = _USES_WINDOWS.search(spec.query) and (spec.window or not _DEFINES_WINDOWS.search(spec.query))
-            self.kinds = dict.fromkeys([*names, "windows"] if is_given else names, "pyarrow")
+            reads_windows = spec.sql is not None and spec.sql.reads_windows
+            self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
             if len({name.lower() for name in names}) < len(names):
                 sentence = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
                 raise ValueError(sentence)
@@ -143,46 +151,44 @@ class Query:
             sentence = f"the query of pipeline {spec.name!r} uses windows, and the pipeline has no window"
             raise ValueError(sentence)
 
+    @property
+    def has_side_effects(self) -> bool:
+        """Whether it is SQL that writes files or commits, so that it must get no rows but those of its calls."""
+        return self.spec.sql is not None and not self.spec.sql.kinds.isdisjoint({"COPY", "EXPORT", "TRANSACTION"})
+
     def __call__(
         self, call: Call, empty: Mapping[str, pa.Table], tables: Mapping[str, pa.Table]
     ) -> dict[str, pa.Table]:
-        """Return the results by topic. `empty` has the columns of each input of rows."""
+        """Return the results by topic. `empty` has the columns of each input of rows.
+
+        The inputs get the column `window_end` only if the query fails without it, so that `SELECT *` does not write it.
+        """
+        spec, grid = self.spec, self.spec.grid
         inputs = {name: self._input(name, [empty[name], *parts]) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
-        if self.wants_windows and (size := self.spec.window):
-            starts, ends = range(call.start, call.end, size), range(call.start + size, call.end + size, size)
-            inputs["windows"] = pa.table(
-                {"window_start": pa.array(starts, INSTANT), "window_end": pa.array(ends, INSTANT)}
-            )
-        results = self._run(inputs)
-        if not isinstance(results, Mapping):
-            if results is not None and self.spec.output is None:
-                sentence = (
-                    f"pipeline {self.spec.name!r} has no output: name a topic, or return a dict of topic to frame"
-                )
-                raise PipelineError(sentence)
-            results = {self.spec.output: results}
-        if looped := [rows.topic for rows in self.spec.rows.values() if rows.topic in results]:
-            sentence = f"pipeline {self.spec.name!r} returns rows for {looped[0]}, which is its input"
-            raise PipelineError(sentence)
-        if self.spec.state_topic in results:
-            sentence = f"pipeline {self.spec.name!r} returns rows for {self.spec.state_topic}, which has its state"
-            raise PipelineError(sentence)
-        return {topic: self._result(topic, frame) for topic, frame in results.items() if frame is not None}
-
-    def _result(self, topic: str, frame: Any) -> pa.Table:
-        key = self.spec.key_of(topic)
-        keys = [key] if isinstance(key, str) else key or []
-        return self._sorted(to_table(frame, f"the result for {topic}", keys, self.spec.value_format))
+        if grid is None:
+            return self._results(inputs)
+        if self.wants_windows:
+            bounds = pa.array(grid.boundaries(call.start, call.end), _instant(grid))
+            inputs["windows"] = pa.table({"window_start": bounds[:-1], "window_end": bounds[1:]})
+        results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
+        if not self._has_ends:
+            with suppress(*_mistakes() if names_end else ()):
+                results = self._results(inputs)
+        if results is None:
+            results = self._results(inputs | {name: _with_ends(inputs[name], grid) for name in spec.rows})
+            self._has_ends = True
+        return {topic: self._sorted(table, call, grid) for topic, table in results.items()}
 
     def _input(self, name: str, parts: list[pa.Table]) -> pa.Table:
-        table = concat(parts)
-        if self.spec.window is None:
-            return visible(table)
-        # The time column may be finer than milliseconds.
+        if (grid := self.spec.grid) is None:
+            return concat([visible(part) for part in parts])
+        table = concat([it.select([TIME, *visible(it).column_names]) for it in parts])
+        # The time column may be finer than milliseconds. The sort is stable, so partition and offset come next.
         exact = [it for it in self.spec.rows[name].time_names if it in table.column_names][:1]
-        table = table.sort_by([(column, "ascending") for column in (TIME, *exact, PARTITION, OFFSET)])
-        starts = floor(table[TIME], self.spec.window).cast(INSTANT)
+        finer = [it for it in exact if table[it].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
+        table = table.take(pc.sort_indices(table.select([TIME, *finer]).combine_chunks(), _ascending([TIME, *finer])))
+        starts = floor(table[TIME], grid).cast(_instant(grid))
         table = visible(table)
         if "window_start" in table.column_names:
             table = table.rename_columns(
@@ -190,18 +196,73 @@ class Query:
             )
         return table.append_column("window_start", starts)
 
+    def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
+        """Run the query. A column that has had no value has no type: it is tried as text and as null."""
+        texts = {name: pa.schema(as_text(pa.struct(table.schema))) for name, table in inputs.items()}
+        untyped = {
+            it.name
+            for name, table in inputs.items()
+            for it in table.schema
+            if it.type != texts[name].field(it.name).type
+        }
+        if not untyped:
+            return self._converted(self._run(inputs))
+        # DuckDB casts null to any type, and the libraries of frames do not.
+        attempts = [inputs, {name: conformed(table, texts[name]) for name, table in inputs.items()}]
+        first, second = attempts if self.spec.sql is not None else attempts[::-1]
+        try:
+            results = self._converted(self._run(first))
+        except _mistakes() as error:
+            try:
+                results = self._converted(self._run(second))
+            except _mistakes():
+                raise error from None
+        if self.spec.value_format == "json":
+            return results
+        # The schema of the output must not fix them as text.
+        return {topic: _without_types(table, untyped) for topic, table in results.items()}
+
+    def _converted(self, results: Any) -> dict[str, pa.Table]:
+        spec = self.spec
+        if not isinstance(results, Mapping):
+            results = {spec.output or NO_TOPIC: results}
+        if looped := [rows.topic for rows in spec.rows.values() if rows.topic in results]:
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
+        if spec.state_topic in results:
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which has its state")
+        tables = {}
+        for topic, frame in results.items():
+            if frame is not None:
+                what = f"the result for {topic}" if topic else "the result"
+                tables[topic] = to_table(frame, what, spec.keys_of(topic), spec.value_format, spec.sql is not None)
+        return tables
+
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
         if not isinstance(self.spec.query, str):
             return self.spec.query(
                 **{name: to_frame(it, self.kinds.get(name, "pyarrow")) for name, it in inputs.items()}
             )
+        duckdb = needs("duckdb", "a pipeline in SQL")
         if self._connection is None:
-            self._connection = needs("duckdb", "a pipeline in SQL").connect()
-            self._connection.execute("SET TimeZone = 'UTC'")
+            self._connection = duckdb.connect()
+            zone = self.spec.grid.zone if self.spec.grid is not None else None
+            self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
+        kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
+        is_guarded = "ATTACH" in kinds and "TRANSACTION" not in kinds
         # What the SQL creates, such as a macro, must not reach the next call.
         self._connection.begin()
         try:
+            if is_guarded:
+                # A transaction of DuckDB writes to one database only, so DuckDB refuses to write to an attached one.
+                self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
             return self._select(self.spec.query, inputs)
+        except duckdb.TransactionException as error:
+            if not is_guarded:
+                raise
+            sentence = (
+                f"the SQL of pipeline {self.spec.name!r} writes to an attached database, which would be rolled back"
+            )
+            raise PipelineError(f"{sentence}: select the rows, and copy them from the output topic") from error
         finally:
             self._connection.rollback()
 
@@ -212,12 +273,54 @@ class Query:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         return of_relation(result, self.spec.value_format == "protobuf")
 
-    def _sorted(self, table: pa.Table) -> pa.Table:
-        """Sort a result by its times, so that a pipeline that reads it rejects nothing."""
-        # The query may have renamed the start of the window.
-        stamps = (it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type))
-        own = (it for rows in self.spec.rows.values() for it in (rows.time, *rows.time_names))
-        times = dict.fromkeys(["window_start", *own, *stamps])
+    def _sorted(self, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
+        """Sort a result by its times, so that its order does not depend on how many windows a call has."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
-        columns = [it for it in times if it in table.column_names and not any(of(table[it].type) for of in unsortable)]
-        return table.sort_by([(name, "ascending") for name in columns]) if self.spec.window and columns else table
+        named = [it for it in ("window_start", *self.spec.time_names()) if it in table.column_names]
+        first = [it for it in named if not any(of(table[it].type) for of in unsortable)]
+        stamps = [it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type)]
+        is_ordered = self.spec.sql is not None and self.spec.sql.is_ordered
+        if not first and table.num_rows > 1:
+            # The query may have renamed the start of the window or the time.
+            times = {it: millis_of(table[it]) for it in stamps}
+            spans = {it: pc.min_max(times[it]).as_py() for it in stamps if times[it].null_count < table.num_rows}
+            within = [it for it, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
+            rising = [it for it in spans if pc.all(pc.less_equal(times[it][:-1], times[it][1:])).as_py()]
+            if not is_ordered:
+                first = ([it for it in within if it in rising] or within)[:1]
+            elif not any(spans[it]["min"] < spans[it]["max"] for it in rising):
+                first = [it for it in within if floor(times[it], grid).equals(times[it])][:1]
+        columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
+        return table.sort_by(_ascending(columns)) if columns else table
+
+
+def _ascending(columns: list[str]) -> list[tuple[str, str]]:
+    return [(name, "ascending") for name in columns]
+
+
+def _instant(grid: Grid) -> pa.DataType:
+    return pa.timestamp("ms", grid.zone or "UTC")
+
+
+def _mistakes() -> tuple[type[Exception], ...]:
+    """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
+    polars, duckdb = sys.modules.get("polars"), sys.modules.get("duckdb")
+    of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
+    return (KeyError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
+
+
+def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
+    """Add the column `window_end`, unless a field has that name."""
+    if "window_end" in table.column_names:
+        return table
+    starts = pc.unique(table["window_start"])
+    ends = pa.array([grid.end(start) for start in starts.cast(pa.int64()).to_pylist()], starts.type)
+    return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))
+
+
+def _without_types(table: pa.Table, names: set[str]) -> pa.Table:
+    """Give the type null to those of these columns that have no value."""
+    is_empty = {name: table[name].null_count == table.num_rows for name in names if name in table.column_names}
+    return conformed(
+        table, pa.schema([it.with_type(pa.null()) if is_empty.get(it.name) else it for it in table.schema])
+    )

@@ -26,6 +26,7 @@ METRICS = [
     ("rows_read_total", "read", "counter", "Rows that were read."),
     ("rows_written_total", "written", "counter", "Rows that were committed to the output."),
     ("rows_rejected_total", "rejected", "counter", "Rows that were sent to the topic of rejected rows."),
+    ("rows_waiting", "waiting", "gauge", "Rows in open windows."),
     ("lag", "lag", "gauge", "Offsets that are not read yet."),
 ]
 
@@ -72,7 +73,8 @@ def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
     parser = argparse.ArgumentParser("strandline run", description="Run the pipelines in the variables of a file.")
     parser.add_argument("file", type=Path, metavar="FILE.py")
-    parser.add_argument("--until", choices=["latest"], help="catch up and end, instead of waiting for SIGTERM")
+    until = "catch up and end, instead of waiting for SIGTERM; end also closes the open windows"
+    parser.add_argument("--until", choices=["latest", "end"], help=until)
     parser.add_argument("--metrics", metavar="[HOST:]PORT", help="serve Prometheus' metrics; by default on 127.0.0.1")
     given = parser.parse_args(arguments)
     if not given.file.is_file():
@@ -94,7 +96,7 @@ def main(arguments: list[str]) -> int:
         _create_links(list(found.values()))
         if given.until:
             for name, pipeline in found.items():
-                print(f"{name}: {pipeline.run(until='latest')}")
+                print(f"{name}: {pipeline.run(until=given.until)}")
         else:
             _follow(found, given.metrics)
     except (PipelineError, KafkaError, OSError) as error:
@@ -122,7 +124,7 @@ def _in_order(pipelines: dict[str, Pipeline]) -> dict[str, Pipeline]:
 
 
 def _create_links(pipelines: list[Pipeline]) -> None:
-    """Create the outputs that other pipelines read, because those fail at their start without them."""
+    """Create the outputs that other pipelines read, because pipelines that read each other would wait for ever."""
     from strandline._pipelines.store import Store
 
     for pipeline in pipelines:

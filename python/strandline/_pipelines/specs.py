@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._arguments import convert
+from strandline._pipelines.grid import DAY, Grid
+from strandline._pipelines.sql import Sql, parsed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -22,18 +25,30 @@ class PipelineError(RuntimeError):
     __module__ = "strandline"
 
 
-class PipelineStatus(NamedTuple):
-    """What a pipeline has done since it was started.
-
-    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
-    ``closed`` the end of its last closed window in milliseconds since 1970.
-    """
-
+class _Counts(NamedTuple):
     read: int = 0
     written: int = 0
     rejected: int = 0
     lag: int = 0
     closed: int | None = None
+
+
+class PipelineStatus(_Counts):
+    """What a pipeline has done since it was started.
+
+    ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of offsets that it has not read yet, and
+    ``closed`` the end of its last closed window in milliseconds since 1970. As a tuple it has these five.
+
+    A row that was read and not rejected is ``used``, if it has gone into a call, or ``waiting`` in an open window.
+    These two include the rows that an earlier run has left waiting.
+    """
+
+    used = 0
+    waiting = 0
+
+    def __repr__(self) -> str:
+        """Show all counts."""
+        return f"{super().__repr__()[:-1]}, used={self.used}, waiting={self.waiting})"
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
@@ -43,6 +58,25 @@ def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
         sentence = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
         raise ValueError(sentence)
     return round(count)
+
+
+def grid_of(window: object, zone: object) -> Grid | None:
+    """Return the windows of these arguments."""
+    name = None if zone is None else str(zone)
+    if name is not None:
+        try:
+            ZoneInfo(name)
+        except (ZoneInfoNotFoundError, ValueError, OSError):
+            sentence = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
+            raise ValueError(sentence) from None
+    if isinstance(window, str) and (found := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
+        months = int(found[1]) * (1 if found[2] else 12)
+        return Grid(months * 31 * DAY, months, name)
+    size = None if window is None else millis("window", window, is_exact=True)
+    if name is not None and (size is None or size % DAY):
+        sentence = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
+        raise ValueError(sentence)
+    return None if size is None else Grid(size, 0, name)
 
 
 def scan_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -113,7 +147,7 @@ class Spec:
     output: str | None
     key: str | list[str] | Mapping[str, str | list[str]] | None
     value_format: str
-    window: int | None
+    grid: Grid | None
     lateness: int
     idle: int | None
     start: Any
@@ -145,6 +179,16 @@ class Spec:
                 raise ValueError(sentence)
 
     @property
+    def window(self) -> int | None:
+        """The length of a window."""
+        return None if self.grid is None else self.grid.size
+
+    @property
+    def sql(self) -> Sql | None:
+        """The facts about its SQL; `None` for a function."""
+        return parsed(self.query) if isinstance(self.query, str) else None
+
+    @property
     def state_topic(self) -> str:
         """The compacted topic with the offsets and clocks."""
         return f"{self.name}-state"
@@ -160,19 +204,43 @@ class Spec:
             name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
             for name, rows in self.rows.items()
         }
-        return {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+        settings = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+        if self.grid is not None and not self.grid.is_fixed:
+            settings |= {"months": self.grid.months, "zone": self.grid.zone}
+        return settings
 
-    def reports_rejections(self, name: str) -> bool:
-        """Return whether an input is the first of those that read the same records, and so reject the same rows."""
+    def times(self) -> dict[str, str]:
+        """Return the time column of each input of rows, before `columns=` renames it."""
+        return {name: rows.time_source for name, rows in self.rows.items()}
+
+    def time_names(self) -> list[str]:
+        """Return the names under which a result may have the time columns of the inputs."""
+        return [*dict.fromkeys(it for rows in self.rows.values() for it in (rows.time, *rows.time_names))]
+
+    def first_like(self, name: str) -> str:
+        """Return the first input that reads the same records as this one, and so rejects the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
             return [rows.topic, rows.time_source, *(rows.options.get(it) for it in _OPTIONS if it != "columns")]
 
-        return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name])) == name
+        return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name]))
+
+    def may_write(self, table: Table) -> bool:
+        """Return whether a table may be the pipeline's own output, whose topic it creates."""
+        return table.topic == self.output or (self.output is None and "schema" in table.options)
 
     def key_of(self, topic: str) -> str | list[str] | None:
         """Return the columns that become the key of the records in an output topic."""
         return self.key if self.key is None or isinstance(self.key, str | list) else self.key.get(topic)
+
+    def keys_of(self, topic: str) -> list[str]:
+        """Return the same columns as a list."""
+        key = self.key_of(topic)
+        return [key] if isinstance(key, str) else key or []
+
+    def needs_output(self) -> PipelineError:
+        """Return the error for results that have no topic."""
+        return PipelineError(f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to frame")
 
     def needs_reset(self, problem: str) -> PipelineError:
         """Return the error for a state that cannot be continued."""

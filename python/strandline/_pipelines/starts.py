@@ -1,4 +1,4 @@
-"""Where a pipeline without a state, or a preview, begins to read."""
+"""Whether a saved state is continued, and where a pipeline without one, or a preview, begins to read."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import warnings
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from strandline._pipelines.windows import NEVER, Start
+from strandline._pipelines.inputs import topic_id
+from strandline._pipelines.lanes import NEVER
+from strandline._pipelines.windows import Start
 
 if TYPE_CHECKING:
     from strandline._pipelines.inputs import Ranges, Reader
@@ -51,18 +53,79 @@ def fixed(spec: Spec, client: Any, start: Any) -> dict[str, Any]:
     return {"starts": starts, "ahead": ahead}
 
 
+def latest(spec: Spec, client: Any, missing: list[str]) -> dict[str, Any]:
+    """Return the start "latest" as `fixed` does, while the topics `missing` do not exist."""
+    starts = {}
+    for topic in (rows.topic for rows in spec.rows.values()):
+        ranges = {0: (0, 0)} if topic in missing else client.topic(topic).scan("latest", columns=["offset"]).ranges
+        starts[topic] = {str(index): first for index, (first, _) in ranges.items()}
+    return {"starts": starts}
+
+
+def continued(spec: Spec, client: Any, state: dict[str, Any]) -> dict[str, Any]:
+    """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
+    if "windows" not in state:
+        return {"origin": {it: state[it] for it in ("start", "starts", "ahead") if it in state}}
+    if "origin" not in state:
+        state = {**state, "origin": _earlier_origin(state)}
+    if (problem := _difference(spec, state)) is not None:
+        if state["origin"] is None:
+            raise spec.needs_reset(problem)
+        return {"origin": state["origin"]}
+    for name, rows in spec.rows.items() if state["origin"] is not None else ():
+        if state["inputs"][name]["id"] not in (None, topic_id(client.topic(rows.topic).scan(columns=["offset"]))):
+            return {}
+    if state.get("times") == spec.times():
+        return state
+    # Without a window the time column may change, and its clocks begin again.
+    again = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
+    lanes = {name: {at: lane | again for at, lane in its.items()} for name, its in state["windows"]["lanes"].items()}
+    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": lanes}}
+
+
+def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the start of a state that does not say whether it has had a call, if no window of it has closed."""
+    settings, windows = state["settings"], state["windows"]
+    if settings["window"] is None or windows["closed"] is not None:
+        return None
+    if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
+        return {"start": time}
+    starts: dict[str, dict[str, int]] = {}
+    for name, lanes in windows["lanes"].items():
+        starts.setdefault(settings["inputs"][name][0], {}).update({at: lane["oldest"] for at, lane in lanes.items()})
+    return {"starts": starts, "ahead": windows.get("ahead", {})}
+
+
+def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
+    """Name a setting that decides which rows go into which call, and that has changed since a state was saved."""
+
+    def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
+        has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
+        return {
+            "zone was": settings.get("zone"),
+            "months in a window were": settings.get("months", 0),
+            "window in ms was": settings["window"],
+            "lateness in ms was": settings["lateness"],
+            "topics of rows were": {name: it[0] for name, it in inputs.items()},
+            "time columns were": {name: times.get(name) for name in inputs} if has_window else None,
+            "margins in ms were": {name: it[2:4] for name, it in inputs.items()},
+            "partitions were": {name: it[4] or "all" for name, it in inputs.items()},
+        }
+
+    old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
+    return next((f"its {name} {old[name]} and not {new[name]}" for name in new if old[name] != new[name]), None)
+
+
 def first_ranges(
     spec: Spec, client: Any, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
 ) -> tuple[Start, dict[str, Ranges]]:
-    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`, or else empty.
+    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`.
 
     Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
     """
-    if "start" not in saved and "starts" not in saved:
-        saved = fixed(spec, client, spec.start)
     if "start" in saved:
-        if spec.window is not None and all(it.time_source == "timestamp" for it in spec.rows.values()):
-            begin = saved["start"] // spec.window * spec.window
+        if spec.grid is not None and all(it.time_source == "timestamp" for it in spec.rows.values()):
+            begin = spec.grid.floor(saved["start"])
             found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
             return Start(begin=begin), found
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)

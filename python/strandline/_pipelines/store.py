@@ -1,4 +1,4 @@
-"""Writes the results of a step, its rejected rows and the pipeline's state in one transaction.
+"""Writes the results of a step, its rejected rows, its watermarks and the pipeline's state in one transaction.
 
 The state is one JSON record in the compacted topic `NAME-state`. The group's offsets are committed with it, only to
 show the lag: they would expire after seven days.
@@ -13,20 +13,23 @@ import json
 import math
 import time
 from contextlib import suppress
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pyarrow as pa
 
 from strandline import errors
-from strandline._pipelines.columns import visible
+from strandline._pipelines.inputs import topic_id
+from strandline._pipelines.lanes import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline._pipelines.specs import PipelineError
-from strandline._pipelines.windows import OFFSET, PARTITION, REASON, TEXT
+from strandline._pipelines.watermarks import retirement, topic_of
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from strandline._pipelines.specs import Spec
+    from strandline._pipelines.watermarks import Mark
 
 _T = TypeVar("_T")
 
@@ -41,8 +44,10 @@ SPREADING = 10.0
 LARGE = 128 << 10
 # Small segments, because only closed ones are compacted.
 _STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
-# The errors of a record that are not about its row.
-_OF_TRANSACTION = (
+# The errors after which only a new producer can go on: it was fenced, its transaction has timed out, or the brokers
+# have forgotten its transactional id after a week without a transaction.
+OF_PRODUCER = (
+    errors.InvalidTxnStateError,
     errors.ProducerFencedError,
     errors.InvalidProducerEpochError,
     errors.InvalidProducerIdMappingError,
@@ -87,8 +92,7 @@ def printable(table: pa.Table) -> list[dict[str, Any]]:
 
 def state_topic_id(spec: Spec, client: Any) -> str | None:
     """Return the id of the topic with the state, which changes if that is created again."""
-    found: str | None = client.topic(spec.state_topic).scan(columns=["offset"])._native.state()["topic_id"]
-    return found
+    return topic_id(client.topic(spec.state_topic).scan(columns=["offset"]))
 
 
 def last_state(spec: Spec, client: Any) -> dict[str, Any] | None:
@@ -113,6 +117,8 @@ class Store:
         """Fence earlier processes. `pause` waits, and may raise to end a wait."""
         self.spec, self.client, self.pause = spec, client, pause
         self._topics: set[str] = set()
+        # The outputs whose readers must learn from the next commit that they need not wait for this pipeline.
+        self._retired: list[str] = []
         # The end of what was written, or may have been by an earlier process, by topic and partition.
         self._written: dict[str, dict[int, int]] = {}
         self.create(spec.state_topic, partitions=1, config=_STATE_CONFIGS)
@@ -129,12 +135,12 @@ class Store:
     def _check_state_topic(self) -> None:
         """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
         with suppress(errors.TopicAuthorizationFailedError):
-            policy = self._once_known(self.client.topic(self.spec.state_topic).configs)["cleanup.policy"].value
+            policy = self.once_known(self.client.topic(self.spec.state_topic).configs)["cleanup.policy"].value
             if policy != "compact":
                 sentence = f"cleanup.policy of topic {self.spec.state_topic} is {policy}: it must be compact"
                 raise PipelineError(f"{sentence}, because pipeline {self.spec.name!r} keeps its state there")
 
-    def _once_known(self, ask: Callable[[], _T]) -> _T:
+    def once_known(self, ask: Callable[[], _T]) -> _T:
         """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
         deadline = time.monotonic() + SPREADING
         while time.monotonic() < deadline:
@@ -150,15 +156,28 @@ class Store:
 
     def create(self, topic: str, **options: Any) -> None:
         """Create a topic unless it exists. If an input is replicated, it gets as many replicas."""
-        if topic not in self._topics:
-            try:
-                _ = self.client.topic(topic).partitions
-            except errors.UnknownTopicOrPartitionError:
-                factor = max(self.client.topic(it.topic).replication_factor for it in self.spec.rows.values())
-                replicas = factor if factor > 1 else None
-                self.client.create_topic(topic, replication_factor=replicas, exist_ok=True, **options)
-                self._once_known(lambda: self.client.topic(topic).partitions)
-            self._topics.add(topic)
+        if topic in self._topics:
+            return
+        try:
+            _ = self.client.topic(topic).partitions
+        except errors.UnknownTopicOrPartitionError:
+            if any(table.topic == topic for table in self.spec.tables.values()):
+                # A table keeps each key for ever, and compaction needs records with keys.
+                options["config"] = {"cleanup.policy": "compact"} if self.spec.keys_of(topic) else {"retention.ms": -1}
+            factor = 1
+            for rows in self.spec.rows.values():
+                with suppress(errors.UnknownTopicOrPartitionError):
+                    factor = max(factor, self.client.topic(rows.topic).replication_factor)
+            self.client.create_topic(topic, replication_factor=factor if factor > 1 else None, exist_ok=True, **options)
+            self.once_known(lambda: self.client.topic(topic).partitions)
+        self._topics.add(topic)
+
+    def retire(self, output: str) -> None:
+        """Publish with the next commit that the pipeline has stopped writing a topic, if it still may."""
+        with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
+            marks = self.client.topic(topic_of(output))
+            if marks.partitions and not marks._denies_writing():
+                self._retired.append(output)
 
     def settled(self, topic: str, deadline: float = math.inf) -> None:
         """Wait until the committed offsets of a topic include all that this pipeline has written to it.
@@ -204,8 +223,9 @@ class Store:
         rejected: list[pa.Table],
         state: Mapping[str, Any],
         offsets: Mapping[tuple[str, int], int],
+        marks: Mapping[str, Mark],
     ) -> None:
-        """Write one step."""
+        """Write one step. The marks of the outputs get the offsets of its results, and become part of the state."""
         for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
             self.create(topic)
         with self._producer.transaction() as transaction:
@@ -216,19 +236,30 @@ class Store:
                     # A column of only nulls has no type yet, and a schema that has it as null takes no value later.
                     value = [it.name for it in table.schema if not pa.types.is_null(it.type)] or value
                 self._send(topic, table, key=key, value=value, value_format=self.spec.value_format)
+                if topic in marks:
+                    marks[topic].wrote(self._written[topic])
             for table in rejected:
                 self._send(self.spec.rejected_topic, table)
-            text = json.dumps({"format": FORMAT, **state}, separators=(",", ":"))
+            records = dict.fromkeys(self._retired, retirement(self.spec.name))
+            records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
+            published = {
+                topic_of(topic): self._producer.send(topic_of(topic), text, key=name, partition=0)
+                for topic, (name, text) in records.items()
+            }
+            outputs = {topic: asdict(mark) for topic, mark in marks.items()}
+            text = json.dumps({"format": FORMAT, **state, "outputs": outputs}, separators=(",", ":"))
             self._producer.send(self.spec.state_topic, text, key=self.spec.name, partition=0)
             if offsets:
                 transaction.send_offsets(self._group, {TopicPartition(*key): at for key, at in offsets.items()})
+        self._retired = []
+        self._written |= {topic: {0: delivery.result().offset + 1} for topic, delivery in published.items()}
 
     def _send(self, topic: str, table: pa.Table, **options: Any) -> None:
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
             # The other rows of a batch fail with the one that was refused.
             row, error = next((it for it in sent.failed if "another record" not in str(it[1])), sent.failed[0])
-            if error.retriable or isinstance(error, _OF_TRANSACTION):
+            if error.retriable or isinstance(error, OF_PRODUCER):
                 raise error
             shown = printable(table.slice(row, 1))[0]
             sentence = f"pipeline {self.spec.name!r} could not write {shown!r:.300} to {topic}"

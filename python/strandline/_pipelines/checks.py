@@ -1,0 +1,163 @@
+"""Checks that the result of a query does not depend on how its rows are cut into calls."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import warnings
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.fields import concat
+from strandline._pipelines.lanes import TIME, between, floor
+from strandline._pipelines.windows import Call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._pipelines.query import Query
+    from strandline._pipelines.specs import Spec
+
+Tables = dict[str, pa.Table]
+# A run checks a query until a call of so many rows has passed.
+ENOUGH = 1000
+_UNSORTABLE = (pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
+
+
+def slices(query: Query, call: Call, count: int) -> list[Call]:
+    """Cut a call into at most `count` calls that together have its rows."""
+    if not call.count:
+        return []
+    if (grid := query.spec.grid) is None:
+
+        def piece(table: pa.Table, at: int) -> pa.Table:
+            return table[table.num_rows * at // count : table.num_rows * (at + 1) // count]
+
+        found = [Call({name: [piece(it, at) for it in its] for name, its in call.rows.items()}) for at in range(count)]
+        return [it for it in found if it.count]
+    times = [between(it.select([TIME]), call.start, call.end)[TIME] for its in call.rows.values() for it in its]
+    starts = pa.concat_arrays([floor(it, grid).combine_chunks() for it in times]).unique().sort()
+    inner = (starts[len(starts) * at // count].as_py() for at in range(1, count) if len(starts))
+    cuts = sorted({call.start, *inner, call.end})
+    found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
+    return [it for it in found if query.wants_windows or it.in_windows()]
+
+
+def dependence(spec: Spec, results: Tables, pieces: list[Call], run: Callable[[Call], Tables]) -> str | None:
+    """Return a sentence if the slices of a call give other rows than the whole. Warn if only their order differs."""
+    # A query that reads its own output sees other rows in each call.
+    if len(pieces) < 2 or any(table.topic in results for table in spec.tables.values()):
+        return None
+    sliced = [run(call) for call in pieces]
+    for topic in {*results, *itertools.chain(*sliced)}:
+        whole, parts = [results[topic]] if topic in results else [], [it[topic] for it in sliced if topic in it]
+        rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
+        problem = f"{rows[0]:,} rows at once, and {rows[1]:,} in {len(pieces)} slices"
+        if rows[0] == rows[1]:
+            if not rows[0]:
+                continue
+            both = concat([table for table in whole + parts if table.num_rows])
+            one, other = both[: rows[0]], both[rows[0] :]
+            if (column := _other_values(one, other)) is None:
+                _warn_of_order(spec, topic, one, other)
+                continue
+            problem = f"other values of {column!r} in {len(pieces)} slices than at once"
+        advice = "group by window_start" if spec.window else "aggregates need a window"
+        others = "a join needs margins, a list needs ORDER BY, and LIMIT cannot work"
+        sentence = f"the query of pipeline {spec.name!r} gives {problem}, so its output would depend on timing"
+        return f"{sentence}: {advice}; {others}"
+    return None
+
+
+def _flat(table: pa.Table) -> list[pa.Field]:
+    return [it for it in table.schema if not any(of(it.type) for of in _UNSORTABLE)]
+
+
+def _other_values(one: pa.Table, other: pa.Table) -> str | None:
+    """Return a column in which two tables differ, apart from the order of rows."""
+    if order := [(it.name, "ascending") for it in sorted(_flat(one), key=lambda it: pa.types.is_floating(it.type))]:
+        one, other = one.sort_by(order), other.sort_by(order)
+    return next((name for name in one.column_names if _differ(one[name], other[name])), None)
+
+
+def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
+    """Warn if the rows of a key are in another order in two tables that have the same rows."""
+    keys = spec.keys_of(topic)
+    if not keys or not {*keys} <= {it.name for it in _flat(one)}:
+        return
+    one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
+    if any(_differ(one[name], other[name]) for name in one.column_names):
+        sentence = f"the query of pipeline {spec.name!r} gives the rows of a key in an order that depends on timing"
+        advice = 'a join or a GROUP BY keeps no order, so end it with an ORDER BY, such as by "offset"'
+        warnings.warn(f"{sentence}: {advice}", stacklevel=1)
+
+
+def _differ(left: Any, right: Any) -> bool:
+    """Return whether two columns differ, apart from the rounding of sums and the order of unsortable values."""
+    if pa.types.is_floating(left.type):
+        tolerance = pc.multiply(pc.add(pc.abs(left), 1.0), 1e-9 if left.type == pa.float64() else 1e-4)
+        is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
+        return bool(is_far) or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True))
+    if left.equals(right):
+        return False
+    is_flat = not any(of(left.type) for of in _UNSORTABLE)
+    return is_flat or sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
+
+
+class Trial:
+    """The checks of `preview` for the first calls of a run. They only warn, because the user may want such a query."""
+
+    def __init__(self, query: Query, saved: list[Any] | None) -> None:
+        """Create it, with the progress that `state()` has returned. A changed query is checked again."""
+        self.query, given = query, query.spec.query
+        code = getattr(given, "__code__", None)
+        identity = given if isinstance(given, str) else code and (code.co_code, code.co_names)
+        self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+        # The number of rows of the largest call that has passed.
+        self._passed = saved[1] if saved and saved[0] == self._digest else 0
+        self._has_warned = False
+        self._earlier: Call | None = None
+
+    def state(self) -> list[Any]:
+        """Return the state as plain values."""
+        return [self._digest, 0 if self._has_warned else self._passed]
+
+    def check(self, call: Call, results: Tables, run: Callable[[Call], Tables]) -> None:
+        """Check a call if it is much larger than those that have passed. A query without results is not run again."""
+        spec, whole = self.query.spec, call
+        if self._has_warned or self._passed >= ENOUGH or not results or self.query.has_side_effects:
+            return
+        if spec.grid is None and spec.sql is not None:
+            # Rows that arrive one by one show an aggregate only together.
+            if self._earlier is not None:
+                whole = Call({name: _joined([*its, *call.rows[name]]) for name, its in self._earlier.rows.items()})
+            self._earlier = whole if whole.count < ENOUGH else None
+        if whole.count < min(ENOUGH, max(2, 4 * self._passed)):
+            return
+        count, whole = whole.count, _thinned(spec, whole)
+        if len(pieces := slices(self.query, whole, 2)) < 2:
+            return
+        try:
+            sentence = dependence(spec, results if whole is call else run(whole), pieces, run)
+        except Exception as error:  # the query has worked on the call itself
+            sentence = f"the query of pipeline {spec.name!r} fails on a part of its rows: {error!r}"
+        self._passed, self._has_warned = count, sentence is not None
+        if sentence is not None:
+            warnings.warn(sentence, stacklevel=1)
+
+
+def _joined(tables: list[pa.Table]) -> list[pa.Table]:
+    return [concat(tables).combine_chunks()] if tables else []
+
+
+def _thinned(spec: Spec, call: Call) -> Call:
+    """Return a call with about `ENOUGH` rows: the first ones, or some of each window."""
+    if (step := call.count // ENOUGH) < 2:
+        return call
+
+    def some(table: pa.Table) -> pa.Table:
+        return table[: table.num_rows // step + 1] if spec.grid is None else table.take(pa.arange(0, len(table), step))
+
+    return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)

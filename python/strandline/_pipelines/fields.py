@@ -1,0 +1,118 @@
+"""Joins the columns of an input's rows, which were read at different times and so may have different fields."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from strandline._frames import written
+from strandline._pipelines.specs import OF_RECORDS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+_NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
+
+
+def column_names(fields: list[str]) -> list[str]:
+    """Return the names that a scan gives to the columns of these fields."""
+    taken = dict.fromkeys(OF_RECORDS)
+    for name in fields:
+        column = name
+        while column in taken:
+            column = f"value.{column}"
+        taken[column] = None
+    return list(taken)[len(OF_RECORDS) :]
+
+
+def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
+    """Yield the names of fields, and of those within them."""
+    for field in fields:
+        yield prefix + field.name
+        kind = field.type
+        while pa.types.is_list(kind):
+            kind = kind.value_type
+        if pa.types.is_struct(kind):
+            yield from paths(kind, f"{prefix}{field.name}.")
+
+
+def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
+    """Return the type for the values of both types. The parts that have a type in `fixed` stay as they are known.
+
+    Without `grows`, objects get no new fields.
+    """
+    if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
+        return found if pa.types.is_null(known) else known
+    if pa.types.is_struct(known) and pa.types.is_struct(found):
+        new = {it.name: it.type for it in found}
+        kept = {it.name: it.type for it in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
+        old = [it.with_type(joined(it.type, new.pop(it.name, pa.null()), kept.get(it.name), grows)) for it in known]
+        return pa.struct([*old, *(new.items() if grows else ())])
+    if pa.types.is_list(known) and pa.types.is_list(found):
+        item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
+        return pa.list_(joined(known.value_type, found.value_type, item, grows))
+    if fixed is not None and not pa.types.is_null(fixed):
+        return known
+    return pa.float64() if {known, found} == {pa.int64(), pa.float64()} else pa.string()
+
+
+def as_text(kind: pa.DataType) -> pa.DataType:
+    """Return a type with text for each part that has had no value, as a scan shows it."""
+    if pa.types.is_struct(kind):
+        return pa.struct([it.with_type(as_text(it.type)) for it in kind])
+    if pa.types.is_list(kind):
+        return pa.list_(kind.value_field.with_type(as_text(kind.value_type)))
+    return pa.string() if pa.types.is_null(kind) else kind
+
+
+def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Return a table with the types of a schema that has the same columns."""
+    for at, field in enumerate(schema):
+        if field.type != table.field(at).type:
+            chunks = [_converted(chunk, field.type) for chunk in table[at].chunks]
+            table = table.set_column(at, table.field(at).with_type(field.type), pa.chunked_array(chunks, field.type))
+    return table
+
+
+def _converted(cells: Any, kind: pa.DataType) -> Any:
+    if cells.type == kind:
+        return cells
+    if cells.null_count == len(cells):
+        return pa.nulls(len(cells), kind)
+    if pa.types.is_struct(kind):
+        own = dict(zip(cells.type.names, cells.flatten(), strict=True))
+        parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
+        return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
+    if pa.types.is_list(kind):
+        # Arrow cannot combine a mask with the offsets of a slice.
+        cells = pa.concat_arrays([cells])
+        items = _converted(cells.values, kind.value_type)
+        return pa.ListArray.from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+    if pa.types.is_nested(cells.type) or "binary" in str(cells.type):
+        return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
+    return cells.cast(kind)
+
+
+def concat(tables: list[pa.Table]) -> pa.Table:
+    """Join tables of one input. Later rows may have more or wider columns; if no type holds all values, text does."""
+    with suppress(*_NO_COMMON_TYPE):
+        return pa.concat_tables(tables, promote_options="permissive")
+    for name in {name for table in tables for name in table.column_names}:
+        parts = [table.select([name]) for table in tables if name in table.column_names]
+        with suppress(*_NO_COMMON_TYPE):
+            pa.concat_tables(parts, promote_options="permissive")
+            continue
+        kind = pa.null()
+        for part in parts:
+            kind = joined(kind, part.field(0).type)
+        try:
+            tables = [_with_type(table, name, kind) for table in tables]
+        except _NO_COMMON_TYPE:
+            tables = [_with_type(table, name, pa.string()) for table in tables]
+    return pa.concat_tables(tables, promote_options="permissive")
+
+
+def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:
+    return conformed(table, pa.schema([it.with_type(kind) if it.name == name else it for it in table.schema]))

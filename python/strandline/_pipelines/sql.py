@@ -1,0 +1,88 @@
+"""What DuckDB's parser says about the SQL of a pipeline."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from strandline._optional import needs
+
+
+class Sql(NamedTuple):
+    """The facts about SQL that a pipeline needs before it has rows."""
+
+    # The names and keywords, in lower case. Comments and texts have none.
+    words: frozenset[str]
+    # The kinds of its statements, such as SELECT and ATTACH.
+    kinds: frozenset[str]
+    # Whether it reads a table `windows` that it does not define.
+    reads_windows: bool
+    # Whether its last statement ends with ORDER BY.
+    is_ordered: bool
+
+
+@lru_cache(maxsize=64)
+def parsed(text: str) -> Sql:
+    """Return the facts about SQL. A mistake in its syntax is left for the first call to report."""
+    duckdb = needs("duckdb", "a pipeline in SQL")
+    words = frozenset(word for _, word in _words(duckdb, text))
+    with closing(duckdb.connect()) as connection:
+        try:
+            statements = [(it.type.name, it.query) for it in connection.extract_statements(text)]
+        except duckdb.Error:
+            statements = []
+        reads_windows = False
+        for _, statement in statements if "windows" in words else ():
+            pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
+            # A PIVOT has no tree, because its columns depend on its rows.
+            reads_windows |= "windows" in _tables(_tree(duckdb, connection, statement), frozenset())
+            reads_windows |= not pairs.isdisjoint({("pivot", "windows"), ("unpivot", "windows")})
+            if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
+                break
+        last = _tree(duckdb, connection, statements[-1][1]) if statements and "order" in words else {}
+    is_ordered = any(it["type"] == "ORDER_MODIFIER" for it in last.get("modifiers", ()))
+    return Sql(words, frozenset(kind for kind, _ in statements), reads_windows, is_ordered)
+
+
+def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
+    """Yield the position in bytes and the text of each name and keyword."""
+    data = text.encode()
+    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
+        if kind.name in ("identifier", "keyword"):
+            # Some versions of DuckDB have no tokens for comments, so a comment may follow.
+            word = data[start:end].decode().lower()
+            yield start, word.split('"')[1] if word.startswith('"') else word.replace("--", "/").split("/")[0].strip()
+
+
+def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:
+    """Return the syntax tree of the query in a statement, such as CREATE TABLE AS. Only queries have one."""
+    starts = [start for start, word in _words(duckdb, statement) if word in ("select", "from", "with")]
+    for start in [0, *starts]:
+        rest = statement.encode()[start:].decode()
+        # A query in parentheses ends before the statement does.
+        for query in (rest, f"FROM ({rest}"):
+            tree = json.loads(connection.execute("SELECT json_serialize_sql(?::VARCHAR)", [query]).fetchone()[0])
+            if tree.get("statements"):
+                node: dict[str, Any] = tree["statements"][0]["node"]
+                return node
+    return {}
+
+
+def _tables(node: Any, defined: frozenset[str]) -> Iterator[str]:
+    """Yield the names of the tables that a syntax tree reads, without those that a WITH defines."""
+    if isinstance(node, list):
+        for child in node:
+            yield from _tables(child, defined)
+    elif isinstance(node, dict):
+        if node.get("type") == "RECURSIVE_CTE_NODE":
+            defined |= {node["cte_name"].lower()}
+        for entry in (node.get("cte_map") or {}).get("map", ()):
+            yield from _tables(entry["value"], defined)
+            defined |= {entry["key"].lower()}
+        if node.get("type") == "BASE_TABLE" and (name := node["table_name"].lower()) not in defined:
+            yield name
+        yield from _tables([child for key, child in node.items() if key != "cte_map"], defined)

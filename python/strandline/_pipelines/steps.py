@@ -1,0 +1,411 @@
+"""The steps of a pipeline: each one reads, closes windows, calls the query and commits."""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._pipelines import topics
+from strandline._pipelines.checks import Trial
+from strandline._pipelines.idle import Idleness, fed_lanes
+from strandline._pipelines.inputs import KeptTable, Reader, by_partition, watermark_readers
+from strandline._pipelines.lanes import NEVER
+from strandline._pipelines.merge import Merge
+from strandline._pipelines.query import NO_TOPIC
+from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.starts import continued, first_ranges, fixed
+from strandline._pipelines.store import rejections
+from strandline._pipelines.watermarks import Mark
+from strandline._pipelines.windows import Call, Windows
+from strandline.scan import Committed
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from strandline._pipelines.idle import Fed
+    from strandline._pipelines.inputs import Ranges
+    from strandline._pipelines.lanes import Key
+    from strandline._pipelines.runner import Runner
+    from strandline._pipelines.store import Store
+
+LOG = logging.getLogger("strandline")
+# How often to look for records, and the least time between two commits, in seconds.
+POLL, STEP = 0.02, 0.1
+# How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
+CHORES = 1.0
+
+
+class QueryFailed(Exception):
+    """Carries an error of the user's query past the retries."""
+
+
+class Steps:
+    """The steps of one producer. After any failure it is dropped, because its memory may be ahead of the state."""
+
+    def __init__(self, runner: Runner, store: Store, saved: dict[str, Any] | None) -> None:
+        """Check that the saved state can be continued and that the topics are fit, and commit the start."""
+        self.runner, self.store, self.until = runner, store, runner.until
+        spec = self.spec = runner.spec
+        if saved is None and not isinstance(spec.start, Committed) and store.has_offsets():
+            sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
+            warnings.warn(f"{sentence}: it begins again at its start, and may write results twice", stacklevel=1)
+        state = continued(spec, runner.client, saved or {})
+        inputs = state.get("inputs", {})
+        self.readers = {
+            name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
+        }
+        self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
+        self.watermarks = watermark_readers(spec, self.readers)
+        self.windows = Windows(spec, runner.query.wants_windows, state.get("windows"))
+        self.merge = Merge(state.get("ranks", {}))
+        self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
+        self.trial = Trial(runner.query, state.get("checked"))
+        # The start, until the first call. A pipeline that has one may begin again with other settings.
+        self.origin: dict[str, Any] | None = state.get("origin")
+        self.fed: dict[Key, Fed] = {}
+        self.known_ends: dict[Key, int] = {}
+        self.has_tried_query = False
+        self.committed_at = self.chores_at = runner.now()
+        self.published_wall: int | None = None
+        topics.check_inputs(spec, runner.client)
+        self.marks: dict[str, Mark | None] = {}
+        self._open_outputs({topic: Mark(**it) for topic, it in (saved or {}).get("outputs", {}).items()})
+        # A table that is missing fails the start; later it would count as an error that may pass.
+        for name in spec.tables:
+            self._table_ends(name)
+        topics.check_tables(spec, runner.client)
+        if "windows" not in state:
+            self.origin = self.origin or runner.origin or fixed(spec, runner.client, spec.start)
+            self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
+            for name, ranges in found.items():
+                for partition, (offset, _) in ranges.items():
+                    self.windows.open(name, partition, offset)
+        # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
+        self._commit([], [])
+
+    def _open_outputs(self, saved: dict[str, Mark]) -> None:
+        spec = self.spec
+        if spec.output is not None:
+            self._open_output(spec.output, saved.get(spec.output))
+        for topic, mark in saved.items():
+            # Only a function may write other topics than the output.
+            if topic != spec.output and spec.sql is None and topics.exists(self.runner.client, topic):
+                self._open_output(topic, mark)
+            elif topic != spec.output:
+                self.store.retire(topic)
+        if spec.window is not None or any(it.options["errors"] == "column" for it in spec.rows.values()):
+            topics.try_rejected(self.store)
+
+    def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
+        if topic not in self.marks:
+            self.marks[topic] = topics.open_output(self.store, topic, saved)
+        return self.marks[topic]
+
+    def take(self) -> float | None:
+        """Take one step. Return the seconds until the next one, or `None` if the run has reached its end."""
+        runner, lanes = self.runner, self.windows.lanes
+        ends = self._ends()
+        if self.until is not None and runner.targets is None:
+            runner.targets = dict(ends)
+        targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
+        is_due = runner.now() > self.chores_at + CHORES
+        readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
+        ranges, was_recovering = self._unread(readable, ends), self.windows.is_recovering
+        has_moved = self._step(ranges, readable, ends)
+        if is_due:
+            for name, table in self.tables.items():
+                table.read(self._table_ends(name))
+            runner.check_state_topic()
+            self.chores_at = runner.now()
+        lag = sum(max(0, end - max(lanes[key].next, lanes[key].judged)) for key, end in ends.items())
+        runner.report(lag=lag, closed=self.windows.closed)
+        if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
+            return 0 if ranges or has_moved else POLL
+        self._try_query()
+        if self.until is None:
+            self._keep_publishing()
+        elif self.until == "end" or not self._awaits_silent_lane(has_moved):
+            self._finish()
+            return None
+        return max(POLL, self.committed_at + STEP - runner.now())
+
+    def _ends(self) -> dict[Key, int]:
+        """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
+        ends = {}
+        for name, rows in self.spec.rows.items():
+            for partition, (first, end) in self.readers[name].bounds().items():
+                if (name, partition) not in self.windows.lanes:
+                    self.windows.open(name, partition, first)
+                if (needed := (lane := self.windows.lanes[name, partition]).next) < first:
+                    problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
+                    if not lane.skip_margin(first):
+                        raise self.spec.needs_reset(problem)
+                    LOG.warning("pipeline %r goes on without some rows of a margin: %s", self.spec.name, problem)
+                ends[name, partition] = end
+        return ends
+
+    def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
+        """Read the watermarks. Return the targets without records whose watermark is not committed yet."""
+        for name, reader in self.watermarks.items():
+            own = [key for key in ends if key[0] == name]
+            has_news = any(ends[key] != self.known_ends.get(key) for key in own)
+            if (reader.exists or has_news or is_due) and not reader.read():
+                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in own}
+        self.known_ends = ends
+        return targets
+
+    def _unread(self, targets: dict[Key, int], ends: dict[Key, int]) -> dict[Key, tuple[int, int]]:
+        """Return the offsets to read now. Lanes that are far ahead wait, so that few rows are in memory."""
+        lanes = self.windows.lanes
+        share = max(1, self.spec.batch_rows // len(lanes))
+        if self.windows.is_recovering:
+            unread = {key: (lane.next, min(lane.judged, ends[key])) for key, lane in lanes.items()}
+        elif self.spec.window is None:
+            unread = {
+                key: (self.merge.position(key, lane.next), min(targets[key], lane.next + share))
+                for key, lane in lanes.items()
+            }
+        else:
+            slowest = self.windows.slowest(without=self.idleness.idle if self.idleness else ())
+            can_advance = any(lanes[key].next < targets[key] for key in slowest)
+            may_idle = self.spec.idle is not None and all(lanes[key].next >= ends[key] for key in slowest)
+            may_idle = may_idle and not any(key in self.fed and self.fed[key].has_time for key in slowest)
+            # Waiting until a lane is idle takes long, so it is worth it only to save much memory.
+            may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
+            waiting = {key for key, lane in lanes.items() if lane.lead >= share and (can_advance or may_idle)}
+            unread = {key: (lane.next, targets[key]) for key, lane in lanes.items() if key not in waiting}
+        return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
+
+    def _progress(self) -> list[tuple[int, int]]:
+        return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
+
+    def _step(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int]) -> bool:
+        """Read these offsets, and commit what follows. Return whether a lane has advanced."""
+        spec, windows = self.spec, self.windows
+        windows.recover()
+        was_recovering, before = windows.is_recovering, self._progress()
+        rejected = self._add(ranges, targets)
+        windows.recover()
+        drained = self._drained(ends)
+        if not was_recovering:
+            self._move_idle(drained, has_backlog=any(windows.lanes[key].next < end for key, end in targets.items()))
+        has_advanced = self._progress() != before
+        self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
+        if was_recovering:
+            self.runner.report(waiting=windows.waiting)
+        if ranges and (held := windows.held_bytes) > spec.memory:
+            advice = "use shorter windows and a second pipeline on their results, set idle, or raise memory"
+            sentence = f"the open windows of pipeline {spec.name!r} take {held:,} bytes, and memory is {spec.memory:,}"
+            raise PipelineError(f"{sentence}: {advice}{self._writers()}")
+        return has_advanced
+
+    def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
+        """Read these offsets, and give each lane its rows and its watermarks. Return the rejected rows."""
+        lanes = self.windows.lanes
+        parts: dict[Key, tuple[pa.Table | None, int]] = {}
+        for name in self.spec.rows:
+            if own := {partition: offsets for (of, partition), offsets in ranges.items() if of == name}:
+                found = dict(by_partition(self.readers[name].read(own)))
+                parts |= {(name, partition): (found.get(partition), end) for partition, (_, end) in own.items()}
+        if self.spec.window is None:
+            for key, (rows, end) in parts.items():
+                self.merge.add(key, rows, end)
+            unfinished = [key for key, lane in lanes.items() if self.merge.position(key, lane.next) < targets[key]]
+            parts = {key: (rows, end) for key, rows, end in self.merge.release(unfinished)}
+        if not self.windows.is_recovering:
+            parts = {key: (None, lane.next) for key, lane in lanes.items()} | parts
+        rejected = []
+        for (name, partition), (rows, end) in parts.items():
+            reader, start = self.watermarks.get(name), lanes[name, partition].next
+            published = None if reader is None else reader.upstream.published(partition, start, end)
+            if (table := self.windows.add((name, partition), rows, end, published)) is not None:
+                rejected.append(rejections(name, self.spec.rows[name].topic, table))
+        for name, reader in self.watermarks.items():
+            reader.upstream.forget({partition: lane.next for (of, partition), lane in lanes.items() if of == name})
+        return rejected
+
+    def _drained(self, ends: dict[Key, int]) -> list[Key]:
+        """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
+        lanes = self.windows.lanes
+        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.judged]
+        watermarks: dict[Key, int] = {}
+        for name in {name for name, _ in candidates}:
+            found = self.readers[name].bounds(isolation="read_uncommitted")
+            watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
+        for key in candidates:
+            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].judged)):
+                where = f"{self.spec.rows[key[0]].topic}-{key[1]}"
+                raise self.spec.needs_reset(f"it has read {where} up to offset {needed}, and that log ends at {end}")
+        return [key for key in candidates if watermarks[key] == lanes[key].next]
+
+    def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:
+        """Advance the clocks of lanes that have got nothing."""
+        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
+        fed = self.fed = fed_lanes(windows, upstreams)
+        windows.move(
+            (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
+        )
+        if self.idleness is not None:
+            # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
+            silent = [key for key in drained if self.until is not None and not windows.lanes[key].has_new_rows]
+            hurried = [] if self.spec.window is not None else drained if has_backlog else silent
+            self.idleness.observe(self.runner.now(), drained, fed, hurried)
+        for upstream in upstreams.values():
+            upstream.is_fresh &= has_backlog or self.until is not None
+
+    def _close(self, rejected: list[pa.Table], is_unsaved: bool, whereabouts: str) -> None:
+        """Commit each call that is due, or else only the rejected rows and the state."""
+        saved = self.windows.closed
+        for call in self.windows.calls():
+            self._commit(self._results(call, whereabouts), rejected)
+            rejected, is_unsaved, saved = [], False, self.windows.closed
+        if is_unsaved or saved != self.windows.closed:
+            self._commit([], rejected)
+
+    def _results(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+        empty = {name: self.readers[name].empty() for name in self.spec.rows}
+        tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
+        run = partial(self.runner.query, empty=empty, tables=tables)
+        try:
+            if NO_TOPIC in (results := run(call)):
+                raise self.spec.needs_output()
+        except BaseException as error:
+            error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
+            raise QueryFailed(error) from None
+        self.trial.check(call, results, run)
+        self.origin, self.has_tried_query = None, True
+        written = [(topic, table) for topic, table in results.items() if table.num_rows]
+        for topic, table in written:
+            if (mark := self._open_output(topic)) is not None:
+                mark.note(table, call, self.spec.time_names())
+        return written
+
+    def _try_query(self) -> None:
+        """Warn of a mistake in the SQL as soon as the inputs have columns, because a first window may take a day."""
+        query = self.runner.query
+        if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
+            return
+        if all(reader.has_columns for name, reader in self.readers.items() if name in self.spec.rows):
+            self.has_tried_query = True
+            try:
+                empty = {name: reader.empty() for name, reader in self.readers.items()}
+                query(Call({name: [] for name in self.spec.rows}), empty, {name: empty[name] for name in self.tables})
+            except errors.KafkaError:
+                raise
+            except Exception as error:  # a later record may have the column that is missing
+                sentence = f"the query of pipeline {self.spec.name!r} cannot run on the columns that its inputs have"
+                warnings.warn(f"{sentence}, so its next call may fail: {error}", stacklevel=1)
+
+    def _table_ends(self, name: str) -> Ranges:
+        table = self.spec.tables[name]
+        if self.spec.may_write(table):
+            self.store.create(table.topic)
+        if self.store.has_written(table.topic):
+            self.store.settled(table.topic)
+        return self.readers[name].bounds()
+
+    def _whereabouts(self, ranges: dict[Key, tuple[int, int]]) -> str:
+        read = [
+            f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
+            for (name, index), (start, end) in ranges.items()
+        ]
+        offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
+        return f"Pipeline {self.spec.name!r} has written nothing of this step{offsets}."
+
+    def _writers(self) -> str:
+        """Name the pipelines whose watermarks keep the windows open."""
+        readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
+        names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
+        return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
+
+    def _awaits_silent_lane(self, has_moved: bool) -> bool:
+        """Return whether windows wait only until a partition without new rows counts as idle."""
+        if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
+            return False
+        if awaited := [key for key in silent if key not in self.idleness.idle]:
+            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
+            self.runner.log_once("silent", f"waits {seconds:g} s (idle=) for rows of {where}, which keeps windows open")
+        return bool(awaited) or has_moved
+
+    def _quiet(self) -> int | None:
+        """Return the time that the wall clock has reached, if there are no rows to work on."""
+        if self.idleness is None or (wall := self.idleness.wall) is None or self.windows.waiting:
+            return None
+        return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
+
+    def _keep_publishing(self) -> None:
+        """Commit once for each `idle` while there are no rows, so that readers can close their last windows."""
+        if self.idleness is None or not any(self.marks.values()):
+            return
+        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idleness.patience)
+        is_new = self.idleness.wall != self.published_wall or self.idleness.wall == NEVER
+        if is_due and is_new and self._quiet() is not None:
+            self._commit([], [])
+
+    def _finish(self) -> None:
+        windows = self.windows
+        if self.until == "end":
+            before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
+            for key in windows.lanes:
+                windows.move([key], closing[key[0]])
+            self._close([], self._progress() != before, self._whereabouts({}))
+        elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
+            self._commit([], [])
+        if waiting := windows.waiting:
+            sentence = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
+            LOG.log(
+                logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, sentence
+            )
+        self.store.settle_all()
+
+    def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+        runner, windows = self.runner, self.windows
+        state = {
+            "run": runner.id,
+            "settings": self.spec.settings(),
+            "times": self.spec.times(),
+            "inputs": {name: reader.state() for name, reader in self.readers.items()},
+            "windows": windows.state(),
+            "ranks": self.merge.state(),
+            "origin": self.origin,
+            "checked": self.trial.state(),
+        }
+        offsets: dict[tuple[str, int], int] = {}
+        for (name, partition), lane in windows.lanes.items():
+            key = (self.spec.rows[name].topic, partition)
+            read_to = max(lane.next, lane.judged)
+            offsets[key] = min(read_to, offsets.get(key, read_to))
+        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet()
+        for mark in marks.values():
+            mark.time, mark.quiet = windows.watermark, quiet
+        self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
+        runner.check_state_topic()
+        self.store.commit(results, rejected, state, offsets, marks)
+        status = runner.status
+        runner.report(
+            read=status.read + windows.read,
+            used=status.used + windows.used,
+            written=status.written + sum(table.num_rows for _, table in results),
+            rejected=status.rejected + sum(table.num_rows for table in rejected),
+            waiting=windows.waiting,
+        )
+        windows.read = windows.used = 0
+        for table in rejected:
+            self._log_rejections(table)
+        if results:
+            newest = results[-1][1]
+            runner.newest = newest.take(list(range(max(0, newest.num_rows - 10), newest.num_rows)))
+
+    def _log_rejections(self, rows: pa.Table) -> None:
+        """Log the first rejected row of each input and kind."""
+        kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), 0)
+        for kind in pc.unique(kinds).to_pylist():
+            at = pc.index(kinds, kind).as_py()
+            name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
+            sentence = f"rejects the record at offset {offset} of {topic}-{partition} ({reason})"
+            self.runner.log_once(f"{name} {kind}", f"{sentence}: it and any more are in {self.spec.rejected_topic}")

@@ -1,0 +1,106 @@
+"""Tries at the start of a run whether its topics have the permissions and the configs that it will need."""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from typing import TYPE_CHECKING, Any
+
+from strandline import errors
+from strandline._pipelines.inputs import topic_id
+from strandline._pipelines.specs import PipelineError
+from strandline._pipelines.watermarks import Mark, topic_of
+
+if TYPE_CHECKING:
+    from strandline._pipelines.specs import Spec
+    from strandline._pipelines.store import Store
+
+LOG = logging.getLogger("strandline")
+# Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
+_WATERMARK_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
+
+
+def exists(client: Any, topic: str) -> bool:
+    """Return whether a topic exists."""
+    try:
+        return bool(client.topic(topic).partitions)
+    except errors.UnknownTopicOrPartitionError:
+        return False
+
+
+def _configs(client: Any, topic: str) -> dict[str, str]:
+    """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
+    try:
+        return {name: entry.value for name, entry in client.topic(topic).configs().items()}
+    except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError):
+        return {}
+
+
+def _retention(client: Any, topic: str) -> int | None:
+    """Return the milliseconds after which a topic deletes records, if it is known to do so."""
+    configs = _configs(client, topic)
+    retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
+    return retention if retention >= 0 else None
+
+
+def check_inputs(spec: Spec, client: Any) -> None:
+    """Refuse an input whose retention would delete the rows of open windows."""
+    for rows in spec.rows.values():
+        # This fails if the topic is missing.
+        _ = client.topic(rows.topic).partitions
+        needed = (spec.window or 0) + spec.lateness + rows.before + rows.after
+        if (retention := _retention(client, rows.topic)) is not None and retention < needed:
+            sentence = f"retention.ms of topic {rows.topic} is {retention}, and a restart of pipeline"
+            raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: raise it")
+
+
+def check_tables(spec: Spec, client: Any) -> None:
+    """Warn of a table that retention empties: the own output at once, any other when it has lost records."""
+    for name, table in spec.tables.items():
+        if (retention := _retention(client, table.topic)) is None:
+            continue
+        if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
+            sentence = (
+                f"retention.ms of topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
+            )
+            warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
+
+
+def _problem_of_writing(store: Store, topic: str, **options: Any) -> str | None:
+    """Create a topic unless it exists. Return why the pipeline could not write to it."""
+    try:
+        store.create(topic, **options)
+    except errors.KafkaError as error:
+        if error.retriable or isinstance(error, errors.ClosedError):
+            raise
+        return f"cannot use topic {topic} ({error})"
+    return f"lacks the permission WRITE on topic {topic}" if store.client.topic(topic)._denies_writing() else None
+
+
+def try_rejected(store: Store) -> None:
+    """Warn if the first rejected row would stop the pipeline."""
+    if (problem := _problem_of_writing(store, store.spec.rejected_topic)) is not None:
+        warnings.warn(f"pipeline {store.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
+
+
+def open_output(store: Store, topic: str, saved: Mark | None) -> Mark | None:
+    """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
+    spec, client, marks = store.spec, store.client, topic_of(topic)
+    store.create(topic)
+    problem = _problem_of_writing(store, topic)
+    if problem is None and not spec.keys_of(topic) and "compact" in _configs(client, topic).get("cleanup.policy", ""):
+        problem = f"has no key= for topic {topic}, which is compacted"
+    if problem is not None:
+        warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
+    problem = _problem_of_writing(store, marks, partitions=1, config=_WATERMARK_CONFIGS)
+    if problem is None and _configs(client, marks).get("cleanup.policy", "compact") != "compact":
+        problem = f"needs cleanup.policy=compact for topic {marks}"
+    if problem is not None:
+        LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
+        return None
+    scan = store.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation="read_uncommitted"))
+    began = store.once_known(lambda: client.topic(marks).latest_offsets()[0])
+    if saved is not None and saved.id == topic_id(scan) and saved.began < began:
+        return saved
+    ends = [end for _, (_, end) in sorted(scan.ranges.items())]
+    return Mark(topic_id(scan), began, ends, ends)

@@ -1,0 +1,175 @@
+"""Hands progress in time from a pipeline to those that read its output. It has no I/O.
+
+Each step writes one JSON record for each output to the compacted topic `OUTPUT-watermarks`, in its transaction:
+
+| field | meaning |
+|---|---|
+| `format`, `pipeline` | 1, and the writer's name. A record with only these retires the writer |
+| `id` | the id of the output topic |
+| `began` | the end of `OUTPUT-watermarks` when the writer began |
+| `first`, `ends` | by partition: the end of the output when the writer began, and the offset after its last record |
+| `time` | the watermark: its later records have no earlier time |
+| `columns`, `others` | the columns whose values were always within the times of their call, and the rest |
+| `quiet` | null, or the time that its wall clock has reached while it has no rows to work on |
+| `rows` | the number of its records |
+
+The key changes every `KEPT` rows, so compaction leaves enough watermarks for a reader's backfill to hold few rows.
+"""
+
+from __future__ import annotations
+
+import json
+from bisect import bisect_right
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._pipelines.lanes import NEVER, Published
+from strandline._pipelines.times import is_text, is_time, millis_of, parse_times
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from strandline._pipelines.windows import Call
+
+FORMAT = 1
+KEPT = 250_000
+
+
+def topic_of(output: str) -> str:
+    """Return the name of the topic with the watermarks of an output."""
+    return f"{output}-watermarks"
+
+
+def retirement(pipeline: str) -> tuple[str, str]:
+    """Return the key and the value of the record after which readers do not wait for a pipeline."""
+    return pipeline, json.dumps({"format": FORMAT, "pipeline": pipeline})
+
+
+@dataclass
+class Mark:
+    """A pipeline's progress in one output; see the module."""
+
+    id: str | None
+    began: int
+    first: list[int]
+    ends: list[int]
+    time: int = NEVER
+    columns: list[str] = field(default_factory=list)
+    others: list[str] = field(default_factory=list)
+    quiet: int | None = None
+    rows: int = 0
+
+    def end(self, partition: int) -> int:
+        """Return the offset after the writer's last record in a partition."""
+        return self.ends[partition] if partition < len(self.ends) else 0
+
+    def note(self, result: pa.Table, call: Call, texts: Collection[str]) -> None:
+        """Check which columns of a result have the times of its call. Only the columns `texts` are parsed."""
+        self.rows += result.num_rows
+        for name, cells in zip(result.column_names, result.columns, strict=True):
+            if name in self.others or cells.null_count == len(cells):
+                continue
+            if name in texts and is_text(cells.type):
+                cells = parse_times(cells)
+            if is_time(cells.type):
+                found = pc.min_max(millis_of(cells)).as_py()
+                is_within = found["min"] is not None and call.start <= found["min"] and found["max"] <= call.end
+                self.columns = [it for it in self.columns if it != name] + [name] * is_within
+                self.others += [] if is_within else [name]
+
+    def wrote(self, ends: Mapping[int, int]) -> None:
+        """Note the offsets after the records of a step."""
+        count = max(len(self.ends), max(ends, default=0) + 1)
+        self.ends = [ends.get(partition, self.end(partition)) for partition in range(count)]
+
+    def record(self, pipeline: str) -> tuple[str, str]:
+        """Return its key and its value."""
+        value = {"format": FORMAT, "pipeline": pipeline, **asdict(self)}
+        return f"{pipeline} {self.rows // KEPT}", json.dumps(value, separators=(",", ":"))
+
+
+class Upstream:
+    """The watermarks of the pipelines that write the topic of one input."""
+
+    def __init__(self, column: str) -> None:
+        """Create it for the input's time column."""
+        self.column = column
+        self._marks: dict[str, list[Mark]] = {}
+        # The offset of each writer's last record.
+        self._seen: dict[str, int] = {}
+        # Whether a record has arrived that the reader has not acted on yet.
+        self.is_fresh = False
+
+    def add(self, offset: int, value: bytes | None, topic_id: str | None) -> None:
+        """Take the next record of the topic of watermarks. One for a deleted output retires its writer."""
+        record: Any = None
+        # A topic of this name may be the user's own.
+        with suppress(ValueError):
+            record = json.loads(value or b"")
+        if not isinstance(record, dict) or record.pop("format", None) != FORMAT or "pipeline" not in record:
+            return
+        name = record.pop("pipeline")
+        if not record or record["id"] != topic_id:
+            self._marks.pop(name, None)
+            return
+        mark, known = Mark(**record), self._marks.get(name, [])
+        if known and known[-1].began != mark.began:
+            known = []
+        elif known and known[-1].ends == mark.ends:
+            # Of the watermarks at the same offsets only the last one counts.
+            known.pop()
+        known.append(mark)
+        self._marks[name], self._seen[name], self.is_fresh = known, offset, True
+
+    @property
+    def writers(self) -> dict[str, Mark]:
+        """The last mark of each writer, except those that have published nothing since another one began."""
+        began = max((marks[-1].began for marks in self._marks.values()), default=0)
+        return {name: marks[-1] for name, marks in self._marks.items() if self._seen[name] >= began}
+
+    @property
+    def has_time(self) -> bool:
+        """Whether the watermarks apply to the input's time column."""
+        verdicts = [self.column in mark.columns for mark in self.writers.values() if mark.rows]
+        return bool(verdicts) and all(verdicts)
+
+    @property
+    def quiet(self) -> tuple[int, int] | None:
+        """If no writer has rows to work on: their least watermark, and the least time of their wall clocks."""
+        marks = self.writers.values()
+        times = [mark.quiet for mark in marks if mark.quiet is not None]
+        return (min(mark.time for mark in marks), min(times)) if times and len(times) == len(marks) else None
+
+    def end(self, partition: int) -> int:
+        """Return the offset after the last record of any writer in a partition."""
+        return max((marks[-1].end(partition) for marks in self._marks.values()), default=0)
+
+    def published(self, partition: int, start: int, end: int) -> Published | None:
+        """Return the watermarks of a partition from the offset `start` to `end`, if they apply to the time column."""
+        if not self.has_time:
+            return None
+        writers = self.writers
+
+        def passed(marks: list[Mark], offset: int) -> int:
+            return bisect_right(marks, offset, key=lambda mark: mark.end(partition))
+
+        def watermark(offset: int) -> int:
+            counts = [(name, marks, passed(marks, offset)) for name, marks in self._marks.items()]
+            times = (it[at - 1].time if at else NEVER for name, it, at in counts if name in writers or at < len(it))
+            return min(times)
+
+        offsets = {
+            it.end(partition) for all_ in self._marks.values() for it in all_[passed(all_, start) : passed(all_, end)]
+        }
+        firsts = [marks[-1].first[partition : partition + 1] or [0] for marks in self._marks.values()]
+        return Published(min(firsts)[0], self.end(partition), [(it, watermark(it)) for it in sorted({start, *offsets})])
+
+    def forget(self, positions: Mapping[int, int]) -> None:
+        """Drop the watermarks that a later one replaces at these offsets of the partitions."""
+        for marks in self._marks.values():
+            count = bisect_right(marks, False, key=lambda it: any(it.end(at) > end for at, end in positions.items()))
+            del marks[: max(0, count - 1)]
