@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from strandline._arguments import convert
 from strandline._optional import needs
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Client, Cluster
 
     _Frame = Literal["polars", "pandas", "pyarrow"]
-    _Input = Rows | Table | TopicName
+    _Input: TypeAlias = Rows | Table | TopicName
 
 __all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "table"]
 

@@ -141,6 +141,8 @@ class Trial:
             return
         try:
             sentence = dependence(spec, results if whole is call else run(whole), pieces, run)
+        except Warning:
+            raise
         except Exception as error:  # the query has worked on the call itself
             sentence = f"the query of pipeline {spec.name!r} fails on a part of its rows: {error!r}"
         self._passed, self._has_warned = count, sentence is not None

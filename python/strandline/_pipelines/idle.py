@@ -37,7 +37,7 @@ class Fed(NamedTuple):
 
 def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, Fed]:
     """Return the lanes that pipelines write. An input counts as any other if another producer has written last."""
-    found = {}
+    found: dict[Key, Fed] = {}
     for name, upstream in upstreams.items():
         lanes = {key: lane for key, lane in windows.lanes.items() if key[0] == name}
         if not upstream.writers or any(lane.last >= upstream.end(key[1]) for key, lane in lanes.items()):

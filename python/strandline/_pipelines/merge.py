@@ -28,12 +28,12 @@ def ranked(rows: pa.Table, before: int = NEVER) -> pa.Table:
     return rows.append_column(RANK, pc.cumulative_max(plausible(rows).fill_null(NEVER), start=before))
 
 
-def merged(tables: list[pa.Table]) -> pa.Table:
-    """Return the visible columns of ranked rows, which are given in the order of partition and offset."""
+def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
+    """Merge ranked rows, which are given in the order of partition and offset. Only the columns `names` are copied."""
     rows = concat(tables)
-    if len(tables) == 1:
-        return visible(rows)
-    return visible(rows).take(pc.array_sort_indices(rows[RANK].combine_chunks()))
+    columns = visible(rows).column_names
+    wanted = rows.select([it for it in columns if names is None or it.lower() in names] or columns)
+    return wanted if len(tables) == 1 else wanted.take(pc.array_sort_indices(rows[RANK].combine_chunks()))
 
 
 @dataclass

@@ -281,17 +281,22 @@ class Query:
         stamps = [it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type)]
         is_ordered = self.spec.sql is not None and self.spec.sql.is_ordered
         if not first and table.num_rows > 1:
-            # The query may have renamed the start of the window or the time.
-            times = {it: millis_of(table[it]) for it in stamps}
-            spans = {it: pc.min_max(times[it]).as_py() for it in stamps if times[it].null_count < table.num_rows}
-            within = [it for it, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
-            rising = [it for it in spans if pc.all(pc.less_equal(times[it][:-1], times[it][1:])).as_py()]
-            if not is_ordered:
-                first = ([it for it in within if it in rising] or within)[:1]
-            elif not any(spans[it]["min"] < spans[it]["max"] for it in rising):
-                first = [it for it in within if floor(times[it], grid).equals(times[it])][:1]
+            first = _renamed_time(table, stamps, call, grid, is_ordered)[:1]
         columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
         return table.sort_by(_ascending(columns)) if columns else table
+
+
+def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
+    """Return the columns by which a result may be sorted that has neither `window_start` nor the time by name."""
+    numbers = [it.name for it in table.schema if it.type == pa.int64()]
+    times = {it: millis_of(table[it]) for it in stamps + numbers}
+    spans = {it: pc.min_max(cells).as_py() for it, cells in times.items() if cells.null_count < table.num_rows}
+    within = [it for it, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
+    boundaries = [it for it in within if floor(times[it], grid).equals(times[it])]
+    rising = [it for it in stamps if it in spans and pc.all(pc.less_equal(times[it][:-1], times[it][1:])).as_py()]
+    if is_ordered:
+        return [] if any(spans[it]["min"] < spans[it]["max"] for it in rising) else boundaries
+    return [it for it in rising + stamps if it in within] or boundaries
 
 
 def _ascending(columns: list[str]) -> list[tuple[str, str]]:

@@ -204,7 +204,7 @@ class Spec:
             name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
             for name, rows in self.rows.items()
         }
-        settings = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+        settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
         if self.grid is not None and not self.grid.is_fixed:
             settings |= {"months": self.grid.months, "zone": self.grid.zone}
         return settings

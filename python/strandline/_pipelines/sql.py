@@ -23,6 +23,8 @@ class Sql(NamedTuple):
     reads_windows: bool
     # Whether its last statement ends with ORDER BY.
     is_ordered: bool
+    # The only names of columns whose values it can read, in lower case; `None` if it may read any.
+    columns: frozenset[str] | None
 
 
 @lru_cache(maxsize=64)
@@ -38,14 +40,48 @@ def parsed(text: str) -> Sql:
         reads_windows = False
         for _, statement in statements if "windows" in words else ():
             pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
-            # A PIVOT has no tree, because its columns depend on its rows.
-            reads_windows |= "windows" in _tables(_tree(duckdb, connection, statement), frozenset())
-            reads_windows |= not pairs.isdisjoint({("pivot", "windows"), ("unpivot", "windows")})
+            if any(first in ("pivot", "unpivot") for first, _ in pairs):
+                # A PIVOT has no tree, because its columns depend on its rows.
+                is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
+                reads_windows |= is_named and ("with", "windows") not in pairs
+            else:
+                reads_windows |= "windows" in _tables(_tree(duckdb, connection, statement), frozenset())
             if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
                 break
-        last = _tree(duckdb, connection, statements[-1][1]) if statements and "order" in words else {}
+        last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
     is_ordered = any(it["type"] == "ORDER_MODIFIER" for it in last.get("modifiers", ()))
-    return Sql(words, frozenset(kind for kind, _ in statements), reads_windows, is_ordered)
+    kinds = [kind for kind, _ in statements]
+    is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
+    return Sql(words, frozenset(kinds), reads_windows, is_ordered, _columns(last) if is_plain and last else None)
+
+
+def _nodes(node: Any) -> Iterator[dict[str, Any]]:
+    if isinstance(node, dict):
+        yield node
+    for child in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        yield from _nodes(child)
+
+
+def _columns(tree: dict[str, Any]) -> frozenset[str] | None:
+    """Return the names in the references to columns, unless a query can read a column without naming it."""
+    names, ends, tables = set[str](), set[str](), set[str]()
+    for node in _nodes(tree):
+        is_table = "class" not in node and "alias" in node and "type" in node
+        if (
+            node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
+            or node.get("ref_type") == "NATURAL"
+            or node.get("column_name_alias")
+            or (is_table and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY"))
+        ):
+            return None
+        names.update(it.lower() for it in (*node.get("column_names", ()), *node.get("using_columns", ())))
+        ends.update(it.lower() for it in node.get("column_names", ())[-1:])
+        tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
+    # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
+    has_methods = any(
+        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in _nodes(tree)
+    )
+    return frozenset(names) if ends.isdisjoint(tables) and not has_methods else None
 
 
 def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:

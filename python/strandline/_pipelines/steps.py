@@ -123,7 +123,7 @@ class Steps:
             runner.check_state_topic()
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].judged)) for key, end in ends.items())
-        runner.report(lag=lag, closed=self.windows.closed)
+        runner.report(lag=lag)
         if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
@@ -393,6 +393,7 @@ class Steps:
             written=status.written + sum(table.num_rows for _, table in results),
             rejected=status.rejected + sum(table.num_rows for table in rejected),
             waiting=windows.waiting,
+            closed=windows.closed,
         )
         windows.read = windows.used = 0
         for table in rejected:

@@ -266,7 +266,8 @@ class Windows:
         """Return one call with all held rows, also those of open windows."""
         held = self._held()
         if (grid := self.spec.grid) is None:
-            rows = {name: [merged(tables)] if tables else [] for name, tables in held.rows.items()}
+            names = None if self.spec.sql is None else self.spec.sql.columns
+            rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
             return Call(rows, *self._times())
         first, last = self.span(grid)
         return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})

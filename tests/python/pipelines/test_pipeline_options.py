@@ -12,7 +12,7 @@ import pytest
 
 import strandline as sl
 from strandline._pipelines import service
-from strandline._pipelines.columns import parse_times
+from strandline._pipelines.times import parse_times
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 
@@ -158,8 +158,8 @@ def test_inputs_that_rename_other_times_each_report_their_rows(cluster: sl.Clust
     def inputs(*sources: str) -> Any:
         return {name: sl.rows("in", time="t", columns={"t": it}) for name, it in zip("ab", sources, strict=True)}
 
-    put(cluster, {"x": 5000, "y": 5000}, {"x": 5001, "y": 1})
-    run(cluster, "FROM a", inputs=inputs("x", "y"))
+    put(cluster, {"x": 5000, "y": 5000}, {"x": 5001, "y": 1}, {"x": 6000, "y": 6000})
+    pipeline(cluster, "FROM a", inputs=inputs("x", "y")).run(until="latest")
     assert written(cluster, "p-rejected", "input") == ["b"]
     with pytest.raises(sl.PipelineError, match="its time columns were"):
         run(cluster, "FROM a", inputs=inputs("x", "x"))
@@ -174,6 +174,7 @@ def test_forms_of_iso_8601() -> None:
         "2024-01-02t12:00:00z": noon,
         "2024-01-02 12:00:00,1234567891": noon.replace(microsecond=123_456),
         "2024-01-02T13:00+01:00": noon,
+        "2024-01-02 12:00:00 UTC": noon,
         "20240102": noon.replace(hour=0),
         "2024-02-30T00:00:00Z": None,
         "2024-01-02T12:00,5": None,
@@ -302,24 +303,8 @@ def test_a_window_is_not_rounded(window: Any) -> None:
         sl.Pipeline(None, "p", "FROM events", inputs={"events": "in"}, window=window, output="out")
 
 
-def test_a_query_without_a_window_may_define_windows() -> None:
-    query = "WITH windows AS (FROM events WHERE os = 'Windows') SELECT os FROM windows"
-    systems = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
-    assert systems.apply({"events": pa.table({"os": ["Windows", "Linux"]})})["os"].to_list() == ["Windows"]
-
-
 def test_intervals_are_previewed() -> None:
     query = "SELECT window_start, to_days(1) + to_seconds(count(*)) AS span FROM events GROUP BY ALL"
     spans = sl.Pipeline(None, "p", query, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
     found = spans.apply({"events": pa.table({"ts": [0, 1, 1000]})})
     assert found["span"].to_list() == [dt.timedelta(days=1, seconds=2), dt.timedelta(days=1, seconds=1)]
-
-
-def test_new_fields_that_are_left_out_are_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    copy = cluster.pipeline("p", "FROM events", inputs={"events": "in"}, output="out")
-    put(cluster, {"a": [{"x": 1}], "key": 1})
-    copy.run(until="latest")
-    assert "leaves out" not in caplog.text
-    put(cluster, {"a": [{"x": 1, "y": 2}], "b": 3, "key": 2})
-    copy.run(until="latest")
-    assert "leaves out the fields a.y, b of in" in caplog.text

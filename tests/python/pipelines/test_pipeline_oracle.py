@@ -1,12 +1,13 @@
-"""Pipelines against one SQL query over the whole log, with random logs, batch sizes and failures.
+"""Pipelines against one SQL query over the whole log, with random logs, batch sizes, pauses and failures.
 
 In `make soak` there are more seeds.
 """
 
+import json
 import random
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 import duckdb
@@ -14,9 +15,12 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.runner import Runner
+from strandline._pipelines.steps import Steps
 from strandline._pipelines.store import Store
 from support.pipelines import CrashError, settle
 from support.soak import TIMES
+from support.waiting import until
 
 SEEDS = range(TIMES)
 SIZE, LATENESS, MARGIN = 1000, 300, 700
@@ -76,7 +80,7 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
     yield
 
 
-def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random) -> None:
+def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: float = 0.25) -> None:
     """Let steps fail before their transaction, in it, and after it."""
     commit, send = Store.commit, Store._send
 
@@ -85,13 +89,13 @@ def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random) -> None:
             raise CrashError
 
     def committing(store: Store, *arguments: Any) -> None:
-        maybe(0.05)
+        maybe(rate / 5)
         commit(store, *arguments)
-        maybe(0.25)
+        maybe(rate)
 
     def sending(store: Store, *arguments: Any, **options: Any) -> None:
         send(store, *arguments, **options)
-        maybe(0.25)
+        maybe(rate)
 
     monkeypatch.setattr(Store, "commit", committing)
     monkeypatch.setattr(Store, "_send", sending)
@@ -165,3 +169,158 @@ def test_totals_in_the_own_output_count_each_row_once(
     run_through(own, chance, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")
     expected = oracle(own, {"a": "a"}).sql("SELECT who, sum(amount) FROM log_a WHERE who IS NOT NULL GROUP BY who")
     assert {row["who"]: row["total"] for row in read(own, "out").to_pylist()} == dict(expected.fetchall())
+
+
+# Each pipeline of a chain: its query, its time column and its window.
+CHAIN = {
+    "clean": ("SELECT id, ts, who, amount FROM a WHERE id % 7 > 0", "ts", None),
+    "seconds": ("SELECT window_start AS second, who, sum(amount)::BIGINT AS amount FROM a GROUP BY ALL", "ts", "1s"),
+    "longer": ("SELECT epoch_ms(window_end) AS t, who, max(amount) AS amount FROM a GROUP BY ALL", "second", "3s"),
+}
+EXPECTED = {
+    "clean": "SELECT who, id, amount FROM raw WHERE id % 7 > 0 ORDER BY id",
+    "longer": """SELECT who, second // 3 * 3000 + 3000 AS t, max(amount) AS amount
+        FROM (SELECT ts // 1000 AS second, who, sum(amount) AS amount FROM raw WHERE id % 7 > 0 GROUP BY ALL)
+        GROUP BY ALL ORDER BY t""",
+}
+TICK = 250
+
+
+def chain(cluster: sl.Cluster, prefix: str, chance: random.Random) -> list[sl.Pipeline]:
+    made, topic = [], "raw"
+    for name, (query, time, window) in CHAIN.items():
+        inputs, topic = {"a": sl.rows(topic, time=time)}, cluster.create_topic(prefix + name, partitions=3).name
+        options: dict[str, Any] = {"window": window, "idle": "1s", "batch_rows": chance.choice([30, 10_000])}
+        made.append(cluster.pipeline(topic, query, inputs=inputs, output=topic, key="who", **options))
+    return made
+
+
+class Process:
+    """Takes the steps of a pipeline by the test's clock, and starts again after each crash."""
+
+    def __init__(self, pipeline: sl.Pipeline, clock: list[int]) -> None:
+        self.pipeline, self.clock = pipeline, clock
+        self.open = ExitStack()
+        self.steps: Steps | None = None
+
+    def take(self) -> None:
+        spec, client = self.pipeline._spec, self.pipeline._client
+        try:
+            if self.steps is None:
+                runner = Runner(spec, self.pipeline._query(), client, now=lambda: self.clock[0] / 1000)
+                self.steps = runner.begin(self.open.enter_context(closing(Store(spec, client))))
+            self.steps.take()
+        except CrashError:
+            self.steps = None
+            self.open.close()
+
+
+def by_key(rows: list[Any]) -> dict[str, list[Any]]:
+    return {who: [tuple(row) for row in rows if row[0] == who] for who in {row[0] for row in rows}}
+
+
+@pytest.mark.soak
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
+    own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    chance, clock, log = random.Random(seed), [100_000], list[dict[str, Any]]()
+    # Partition 2 has one rare key, and partition 3 stays empty.
+    own.create_topic("raw", partitions=4)
+    processes = [Process(pipeline, clock) for pipeline in chain(own, "", chance)]
+
+    def tick(paused: int | None = None) -> None:
+        for process in (it for at, it in enumerate(processes) if at != paused):
+            process.take()
+        clock[0] += TICK
+
+    def produce(times: range) -> None:
+        with own.producer(linger_ms=0) as producer:
+            for time in times:
+                who = chance.choices("wxyz", [9, 9, 1, 9])[0]
+                amount = chance.choice([9, 100]) if len(log) // 15 % 2 else None
+                log.append({"id": len(log), "ts": time, "who": who, "amount": amount})
+                producer.send("raw", log[-1], partition="wxyz".index(who) % 3)
+
+    def is_complete(prefix: str) -> bool:
+        database = duckdb.connect()
+        database.register("raw", pa.Table.from_pylist(log))
+        for name, query in EXPECTED.items():
+            expected = database.sql(query)
+            found = [[row[it] for it in expected.columns] for row in read(own, prefix + name).to_pylist()]
+            ours, theirs = by_key(found), by_key(expected.fetchall())
+            assert all(rows == theirs[who][: len(rows)] for who, rows in ours.items())
+            if ours != theirs:
+                return False
+        return True
+
+    crash_often(monkeypatch, chance, rate=0.04)
+    # Each phase is longer than `idle`. A number is the pipeline that is paused.
+    for phase in [None, *chance.sample([0, 1, 2, "silence", "broker"], 5), None]:
+        began = clock[0]
+        if phase == "broker":
+            # The rows of the pause arrive after the pipelines have seen the broker again.
+            clock[0] += 4000
+            tick()
+            produce(range(began, clock[0], 100))
+            continue
+        for _ in range(8):
+            if phase != "silence":
+                produce(range(clock[0], clock[0] + TICK, 100))
+            tick(phase if isinstance(phase, int) else None)
+    monkeypatch.undo()
+
+    def has_closed_all() -> bool:
+        for _ in range(8):
+            tick()
+        return is_complete("")
+
+    until("the silence has closed the last windows", has_closed_all)
+    for process in processes:
+        process.open.close()
+    for pipeline in chain(own, "again-", chance):
+        status = pipeline.run(until="end")
+        assert (status.used, status.rejected, status.waiting) == (status.read, 0, 0)
+    assert is_complete("again-")
+    assert not any(read(own, f"{name}-rejected") for name in ("seconds", "longer"))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("errors", ["raise", "null", "reject"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_query_gets_the_rows_of_one_scan(own: sl.Cluster, errors: str, seed: int) -> None:
+    chance = random.Random(f"{errors}{seed}")
+    # The values of each field, in the order in which they begin to occur.
+    later: dict[str, list[Any]] = {
+        "n": [None, 9, 100, 2.5],
+        "tags": [[], [None], [{"a": 1}], [{"b": "x"}]],
+        "inner": [{}, {"x": None}, {"x": True}, {"x": "yes", "y": [1]}],
+        "rare": [..., ..., 1, "one"],
+    }
+
+    def without_nulls(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {name: without_nulls(it) for name, it in value.items() if it is not None}
+        if isinstance(value, list):
+            return [without_nulls(it) for it in value]
+        # Rows that were written before a column became text have its earlier type.
+        return json.dumps(value) if value is True or value == 1 else value
+
+    def values(table: pa.Table) -> list[Any]:
+        return [without_nulls({name: row.get(name) for name in ("id", *later)}) for row in table.to_pylist()]
+
+    inputs = {"a": sl.rows("a", errors=errors)}
+    copy = own.pipeline(
+        "p", 'SELECT * EXCLUDE (partition, "offset", timestamp, key) FROM a', inputs=inputs, output="out"
+    )
+    for stage in range(4):
+        with own.producer() as producer:
+            for number in range(12):
+                row = {name: chance.choice(kinds[: stage + 1]) for name, kinds in later.items()}
+                row = {"id": 2 + 12 * stage + number} | {name: it for name, it in row.items() if it is not ...}
+                producer.send("a", b"junk" if errors != "raise" and chance.random() < 0.1 else row)
+        copy.run(until="latest")
+    scanned = read(own, "a", errors="null")
+    expected = values(scanned.filter(scanned["id"].is_valid()) if errors == "reject" else scanned)
+    assert values(read(own, "out")) == values(copy.preview(frame="pyarrow")) == expected

@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.fields import concat
 from strandline._pipelines.inputs import KeptTable
-from strandline._pipelines.windows import concat
 from support.pipelines import TIMES, pipeline, run, send, settle, written
 from support.waiting import until
 
@@ -291,7 +291,7 @@ def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
             "inner": pa.array([{"x": 0.1}], pa.struct({"x": pa.float32()})),
         }
     )
-    passing = pipeline(cluster, same, inputs=INFERRED, window=None)
+    passing = pipeline(cluster, same, inputs={"events": "in"}, window=None)
     assert passing.apply({"events": table}, frame="pyarrow").equals(table)
 
 

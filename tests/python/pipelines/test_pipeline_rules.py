@@ -8,6 +8,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.store import Store
 from support.pipelines import TIMES, CrashError, copy, pipeline, run, send, settle, written
 from support.waiting import until
 
@@ -196,7 +197,7 @@ def test_the_output_is_sorted_and_has_the_time_of_writing(cluster: sl.Cluster) -
     assert min(cluster.topic("out").scan().to_pyarrow()["timestamp"].to_pylist()) >= began
     inputs = {"out": sl.rows("out", time="window_start")}
     second = cluster.pipeline("q", "SELECT window_start FROM out", inputs=inputs, window="1s", output="end")
-    assert second.run(until="latest") == sl.PipelineStatus(read=3, written=2, closed=2000)
+    assert second.run(until="latest") == sl.PipelineStatus(read=3, written=3, closed=4000)
 
 
 @pytest.mark.parametrize("kind", [CrashError, KeyboardInterrupt])
@@ -229,7 +230,68 @@ def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cl
     assert "<td>1</td>" in first._repr_html_()
     with cluster.producer() as producer, again.start() as second:
         assert not first.running
-        producer.send("in", {"other": "text"}, partition=0)
+        producer.send("in", {}, partition=0)
         until("the rows are written", lambda: second.status().written == 1)
     assert types[0] == types[1]
     assert repr(second) == "Pipeline 'p': stopped; 1 read, 1 written, 0 rejected, lag 0"
+
+
+def test_a_transaction_that_has_timed_out_is_no_takeover(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    send_table = Store._send
+
+    def timing_out(store: Store, *arguments: Any, **options: Any) -> None:
+        monkeypatch.undo()
+        send_table(store, *arguments, **options)
+        assert cluster.admin().abort_transaction("p")
+
+    send(cluster, [100, 1500])
+    monkeypatch.setattr(Store, "_send", timing_out)
+    assert run(cluster) == [100]
+
+
+def test_a_reset_stops_a_first_run(cluster: sl.Cluster) -> None:
+    def resetting(events: Any) -> Any:
+        pipeline(cluster).reset()
+        return copy(events)
+
+    send(cluster, [100, 1500])
+    with pytest.raises(sl.PipelineError, match="was started or reset elsewhere"):
+        run(cluster, resetting)
+
+
+def test_a_restart_goes_on_if_only_rows_of_a_margin_are_gone(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    inputs = {"events": sl.rows("in", time="ts"), "earlier": sl.rows("in", time="ts", before="5s")}
+    send(cluster, [100, 1500])
+    assert run(cluster, "SELECT ts FROM events", inputs=inputs) == [100]
+    cluster.admin().delete_records({("in", 0): 1})
+    send(cluster, [200, 2000])
+    assert run(cluster, "SELECT ts FROM events", inputs=inputs) == [100, 1500]
+    assert reasons(cluster) == ["late"]
+    assert "goes on without some rows of a margin" in caplog.text
+
+
+def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cluster) -> None:
+    send(cluster, [100, 1500, 1600, 2000])
+    lane = {"next": 3, "oldest": 1, "clock": 100, "moves": [], "held": 2}
+    state = {
+        "format": 1,
+        "run": "3d55d03b1468",
+        "settings": {"window": 1000, "lateness": 0, "inputs": {"events": ["in", "ts", 0, 0, []]}},
+        "times": {"events": "ts"},
+        "inputs": {"events": {"topic": "in", "id": None, "value": "json", "fields": None}},
+        "windows": {
+            "closed": 1000,
+            "begin": -(2**62),
+            "since": -(2**62),
+            "ahead": {},
+            "lanes": {"events": {"0": lane}},
+        },
+    }
+    cluster.create_topic("p-state", cleanup_policy="compact")
+    with cluster.producer() as producer:
+        producer.send("p-state", state, key="p")
+    with pytest.raises(sl.PipelineError, match="its window in ms was 1000 and not 2000"):
+        run(cluster, window="2s")
+    assert run(cluster) == [1500, 1600]

@@ -1,0 +1,230 @@
+"""What the first run of a pipeline accepts, tries and says."""
+
+import datetime as dt
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pandas as pd
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline._pipelines.sql import parsed
+from strandline.types import Acl
+from support.pipelines import TIMES, pipeline, run, send, written
+from support.waiting import until
+
+INFERRED = {"events": sl.rows("in", time="ts")}
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def put(cluster: sl.Cluster, *rows: Any, topic: str = "in", **options: Any) -> None:
+    with cluster.producer() as producer:
+        for row in rows:
+            producer.send(topic, row, **options)
+
+
+@pytest.mark.parametrize("inputs", ["orders", ["orders"], sl.rows("orders"), (sl.rows("orders"),)])
+def test_an_input_outside_a_dict_has_the_name_of_its_topic(inputs: Any) -> None:
+    made = sl.Pipeline(None, "p", "FROM orders", inputs=inputs)
+    assert made.apply({"orders": pa.table({"n": [1]})}, frame="pyarrow").to_pylist() == [{"n": 1}]
+
+
+def test_until_end_closes_the_windows_that_latest_leaves_waiting(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [100, 2500, 50, None, None])
+    inputs = INFERRED | {"later": sl.rows("in", time="ts", after="3s")}
+    made = pipeline(cluster, "SELECT ts FROM events", inputs=inputs, lateness="1s")
+    status = made.run(until="latest")
+    assert (status.used, status.rejected, status.waiting) == (0, 3, 4)
+    said = [record.getMessage() for record in caplog.records]
+    assert [sum(text in line for line in said) for text in ("(late)", "(no time)", "4 rows waiting")] == [1, 1, 1]
+    status = made.run(until="end")
+    assert (status.used, status.waiting, status.closed, written(cluster)) == (4, 0, 3000, [100, 2500])
+
+
+def with_ends(events: pd.DataFrame) -> Any:
+    return events.groupby(["window_start", "window_end"]).size().rename("n")
+
+
+@pytest.mark.parametrize(
+    "query", [with_ends, "SELECT window_start, window_end, count(*) AS n FROM events GROUP BY ALL"]
+)
+def test_a_query_that_needs_window_end_gets_it(query: Any) -> None:
+    frames = {"events": pa.table({"ts": [1, 2, 1001]})}
+    found = sl.Pipeline(None, "p", query, inputs=INFERRED, window="1s").apply(frames, frame="pyarrow")
+    assert [end.timestamp() for end in found["window_end"].to_pylist()] == [1, 2]
+    every = sl.Pipeline(None, "p", "FROM events", inputs=INFERRED, window="1s").apply(frames, frame="pyarrow")
+    assert every.column_names == ["ts", "window_start"]
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "Europe/London", "America/Sao_Paulo", "Asia/Kathmandu"])
+@pytest.mark.parametrize(("window", "unit"), [("1d", "day"), ("1w", "week"), ("3 months", "quarter")])
+def test_calendar_windows_are_those_of_duckdb(zone: str, window: str, unit: str) -> None:
+    first = int(dt.datetime(2017, 1, 1, tzinfo=dt.timezone.utc).timestamp() * 1000)
+    times = pa.array(range(first, first + 400 * 86_400_000, 900_000), pa.timestamp("ms", "UTC"))
+    query = f"""SELECT count(*) FILTER (window_start = date_trunc('{unit}', ts) AND ts < window_end) AS n,
+        epoch_ms(window_start) AS a, epoch_ms(window_end) AS b
+        FROM events GROUP BY window_start, window_end"""
+    made = sl.Pipeline(None, "p", query, inputs=INFERRED, window=window, zone=zone)
+    found = made.apply({"events": pa.table({"ts": times})}, frame="pyarrow", check=False).to_pydict()
+    assert (sum(found["n"]), found["a"][1:]) == (len(times), found["b"][:-1])
+
+
+def test_a_short_day_closes_at_its_local_midnight(cluster: sl.Cluster) -> None:
+    put(cluster, *({"ts": f"2024-03-{it}"} for it in ("29T12:00+01", "31T00:00+01", "31T23:59+02")))
+    query = """SELECT window_start, window_start::DATE::TEXT AS day, count(ts) AS n
+        FROM windows LEFT JOIN events USING (window_start) GROUP BY ALL"""
+    options: dict[str, Any] = {"query": query, "inputs": INFERRED, "window": "1d", "zone": "Europe/Berlin"}
+    assert pipeline(cluster, **options).run(until="latest").written == 2
+    put(cluster, {"ts": "2024-04-01T00:00+02"})
+    pipeline(cluster, **options).run(until="latest")
+    assert written(cluster, column="n") == [1, 0, 2]
+    assert written(cluster, column="day") == ["2024-03-29", "2024-03-30", "2024-03-31"]
+    for change, sentence in [({"window": "1h"}, "whole days"), ({"zone": "Berlin"}, "it must be a name")]:
+        with pytest.raises(ValueError, match=sentence):
+            pipeline(cluster, **options | change)
+
+
+@pytest.mark.parametrize(
+    ("query", "reads_windows"),
+    [
+        ("SELECT linux, windows FROM events -- from windows", False),
+        ("SELECT 'ü, from windows' AS windows FROM events", False),
+        ("WITH windows AS (FROM events) FROM windows", False),
+        ("CREATE TEMP TABLE windows AS FROM events; FROM windows", False),
+        ("WITH windows AS (FROM windows LIMIT 1) FROM windows", True),
+        ('FROM events, "Windows" w', True),
+        ("FROM /* all */ windows/**/ JOIN events USING (window_start)", True),
+        ("CREATE TEMP TABLE w AS (FROM windows); FROM w", True),
+        ("PIVOT (FROM windows JOIN events USING (window_start)) ON kind", True),
+        ("PIVOT windows ON window_end", True),
+    ],
+)
+def test_only_a_table_named_windows_counts(query: str, reads_windows: bool) -> None:
+    assert parsed(query).reads_windows == reads_windows
+
+
+def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -> None:
+    with duckdb.connect(tmp_path / "shop.db") as database:
+        database.execute("CREATE TABLE sales AS SELECT 7 AS n")
+
+    def applied(statement: str) -> Any:
+        query = f"ATTACH IF NOT EXISTS '{tmp_path / 'shop.db'}' AS shop; {statement}; FROM events, shop.sales"
+        return sl.Pipeline(None, "p", query, inputs="events").apply({"events": pa.table({"ts": [1]})}, frame="pyarrow")
+
+    assert applied("CREATE TABLE own AS FROM events; INSERT INTO own VALUES (1)").to_pylist() == [{"ts": 1, "n": 7}]
+    for statement in ("INSERT INTO shop.sales FROM events", "CREATE TABLE shop.more AS FROM events"):
+        with pytest.raises(sl.PipelineError, match="would be rolled back"):
+            applied(statement)
+
+
+@pytest.mark.parametrize(
+    ("query", "rows", "options", "sentence"),
+    [
+        ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
+        ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
+        ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
+        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "multiply seconds by 1000"),
+        ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], {}, '"value.key"'),
+        ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], {}, "is a field, not the end"),
+        ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
+    ],
+)
+def test_a_run_warns_of_a_likely_mistake(
+    cluster: sl.Cluster, query: str, rows: Any, options: Any, sentence: str
+) -> None:
+    put(cluster, *rows)
+    with pytest.warns(UserWarning, match=sentence):
+        pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
+
+
+def test_an_aggregate_of_rows_that_arrive_one_by_one_is_noticed(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 2])
+    with pytest.warns(UserWarning, match="aggregates need a window"):
+        run(cluster, "SELECT count(*) AS ts FROM events", window=None, batch_rows=1)
+
+
+@pytest.mark.parametrize("denied", ["out", "p-rejected", "out-watermarks"])
+def test_a_missing_permission_is_named_at_the_start(
+    denied: str, caplog: pytest.LogCaptureFixture, recwarn: pytest.WarningsRecorder
+) -> None:
+    acls = [Acl("User:app", "ALL", kind, "*") for kind in ("TOPIC", "GROUP", "TRANSACTIONAL_ID")]
+    acls.append(Acl("User:app", "WRITE", "TOPIC", denied, permission="DENY"))
+    with (
+        sl.Cluster(users={"app": "secret"}, acls=acls) as cluster,
+        sl.connect(**cluster.client_config("app")) as client,
+    ):
+        send(cluster, [1])
+        client.pipeline("p", "FROM events", inputs=INFERRED, window="1s", output="out").run(until="latest")
+    said = caplog.text + "".join(str(warning.message) for warning in recwarn)
+    assert said.count("lacks the permission") == said.count(f"WRITE on topic {denied},") == 1
+
+
+def test_the_own_output_as_a_table_must_keep_its_keys(cluster: sl.Cluster) -> None:
+    send(cluster, [1])
+    inputs = {"events": "in", "own": sl.table("out", key="ts", schema=TIMES)}
+    run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
+    assert cluster.topic("out").configs()["cleanup.policy"].value == "compact"
+    with pytest.warns(UserWarning, match="has no key= for topic out"):
+        run(cluster, "SELECT ts FROM events", inputs=inputs, window=None)
+    cluster.topic("out").delete()
+    cluster.create_topic("out")
+    with pytest.warns(UserWarning, match="set cleanup.policy to compact"):
+        run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
+
+
+@pytest.mark.filterwarnings("ignore:pipeline 'p' starts after")
+def test_a_state_without_a_call_binds_only_its_start(cluster: sl.Cluster) -> None:
+    send(cluster, [0])
+    assert run(cluster, start="latest", window="1h") == []
+    send(cluster, [100, 1500])
+    with pytest.raises(sl.PipelineError, match="has no column 'st' for its time"):
+        run(cluster, start="latest", inputs={"events": sl.rows("in", time="st")})
+    assert run(cluster, start="latest") == [100]
+
+
+def test_a_pipeline_that_follows_waits_for_its_inputs(cluster: sl.Cluster) -> None:
+    inputs = {"events": "in", "users": sl.table("users")}
+    with pipeline(
+        cluster, "SELECT ts, n FROM events, users", inputs=inputs, window=None, start="latest"
+    ).start() as live:
+        put(cluster, {"n": 1}, topic="users", key="ada")
+        send(cluster, [1])
+        until("the row is written", lambda: live.status().written)
+
+
+def test_columns_may_name_a_field_that_the_sample_lacks(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        for number in range(3000):
+            producer.send("in", {"odd": "text" if number == 701 else 1} | ({"ts": 7} if number == 700 else {}))
+    inputs = {"events": sl.rows("in", columns=["ts"])}
+    assert run(cluster, "FROM events WHERE ts > 0", inputs=inputs, window=None, batch_rows=600) == [7]
+
+
+@pytest.mark.parametrize("value", ["json", "debezium"])
+def test_a_column_without_values_takes_any_function_and_then_its_type(cluster: sl.Cluster, value: str) -> None:
+    query = "SELECT max(n) + 1 AS n, bool_or(note LIKE 'a%') AS has FROM events GROUP BY window_start"
+    made = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, value_format="avro")
+    for rows in ([(0, None), (1000, None)], [(1001, 9), (1002, 100), (2000, None)]):
+        for row in ({"ts": ts, "n": n, "note": None} for ts, n in rows):
+            put(cluster, row if value == "json" else {"op": "c", "after": row, "source": {"ts_ms": 1}})
+        made.run(until="latest")
+    assert cluster.topic("out").to_pyarrow(value="schema")["n"].to_pylist() == [None, 101]
+
+
+def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster) -> None:
+    inputs = {"events": "in", "known": sl.table("known", key="id", errors="null")}
+    for value, key in [("oops", '{"id":1}'), ({"id": 2}, '{"id":2}'), ("{}", "3")]:
+        put(cluster, value, topic="known", key=key)
+    send(cluster, [1, 2, 3])
+    assert run(cluster, "SELECT ts FROM events JOIN known ON id = ts ORDER BY ts", inputs=inputs, window=None) == [2, 3]
