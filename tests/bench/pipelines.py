@@ -3,8 +3,8 @@
 pipelines.py [--events COUNT] [--quix PYTHON]     PYTHON is the interpreter of an environment with `quixstreams`
 
 Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
-runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets a tenth of
-the events.
+runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. Quix Streams gets the
+same events.
 """
 
 import argparse
@@ -126,7 +126,7 @@ def main(count: int, peer: str | None) -> None:
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
             producer.send_table("users", users, key="user", keep_key=True)
-        for events in {FEW, count // 10, count, 10 * count}:
+        for events in {FEW, count, 10 * count}:
             cost(sys.executable, "fill", bootstrap, "-", f"events-{events}", events)
 
         def run(python: str, kind: str, job: str, events: int) -> tuple[float, float]:
@@ -140,7 +140,7 @@ def main(count: int, peer: str | None) -> None:
         print("|---|---|---|---|---|---|")
         for job in JOBS:
             cpu, memory = per_million(sys.executable, "ours", job, count)
-            theirs = per_million(peer, "quix", job, count // 10)[0] if peer else float("nan")
+            theirs = per_million(peer, "quix", job, count)[0] if peer else float("nan")
             larger = run(sys.executable, "ours", job, 10 * count)[1]
             print(
                 f"| {job} | {cpu:.2f} | {theirs:.1f} | {theirs / cpu:.0f} | {memory:.0f} | {larger:.0f} |", flush=True
