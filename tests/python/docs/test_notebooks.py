@@ -104,11 +104,11 @@ def of_pipeline() -> list[object]:
     """Compute the outputs of the notebook about pipelines with polars alone."""
     with zipfile.ZipFile(demo.source()) as archive:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=6_000)
-    days = flights.group_by("origin", day=pl.col("time_hour").str.slice(0, 10))
+    local = pl.col("time_hour").str.to_datetime(time_zone="UTC").dt.convert_time_zone("America/New_York")
+    days = flights.group_by("origin", day=local.dt.date())
     days = days.agg(flights=pl.len().cast(pl.Int64), delay=pl.col("dep_delay").mean().round(1)).sort("day", "origin")
-    closed = days.filter(pl.col("day") < pl.col("day").max())
     first = days.drop("day").head(3)
-    return [6_000, first, first, "Pipeline 'delays': COUNTS", (closed.height, closed["flights"].sum(), 0)]
+    return [6_000, first, first, "Pipeline 'delays': COUNTS", (days.height, 6_000, 0)]
 
 
 # The output of every cell that has one, because a notebook can run and still show wrong results.
