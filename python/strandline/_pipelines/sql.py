@@ -1,0 +1,124 @@
+"""What DuckDB's parser says about the SQL of a pipeline."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from strandline._optional import needs
+
+
+class Sql(NamedTuple):
+    """The facts about SQL that a pipeline needs before it has rows."""
+
+    # The names and keywords, in lower case. Comments and texts have none.
+    words: frozenset[str]
+    # The kinds of its statements, such as SELECT and ATTACH.
+    kinds: frozenset[str]
+    # Whether it reads a table `windows` that it does not define.
+    reads_windows: bool
+    # Whether its last statement ends with ORDER BY.
+    is_ordered: bool
+    # The only names of columns whose values it can read, in lower case; `None` if it may read any.
+    columns: frozenset[str] | None
+
+
+@lru_cache(maxsize=64)
+def parsed(text: str) -> Sql:
+    """Return the facts about SQL. A mistake in its syntax is left for the first call to report."""
+    duckdb = needs("duckdb", "a pipeline in SQL")
+    words = frozenset(word for _, word in _words(duckdb, text))
+    with closing(duckdb.connect()) as connection:
+        try:
+            statements = [(it.type.name, it.query) for it in connection.extract_statements(text)]
+        except duckdb.Error:
+            statements = []
+        reads_windows = False
+        for _, statement in statements if "windows" in words else ():
+            pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
+            if any(first in ("pivot", "unpivot") for first, _ in pairs):
+                # A PIVOT has no tree, because its columns depend on its rows.
+                is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
+                reads_windows |= is_named and ("with", "windows") not in pairs
+            else:
+                reads_windows |= "windows" in _tables(_tree(duckdb, connection, statement), frozenset())
+            if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
+                break
+        last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
+    is_ordered = any(it["type"] == "ORDER_MODIFIER" for it in last.get("modifiers", ()))
+    kinds = [kind for kind, _ in statements]
+    is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
+    return Sql(words, frozenset(kinds), reads_windows, is_ordered, _columns(last) if is_plain and last else None)
+
+
+def _nodes(node: Any) -> Iterator[dict[str, Any]]:
+    if isinstance(node, dict):
+        yield node
+    for child in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        yield from _nodes(child)
+
+
+def _columns(tree: dict[str, Any]) -> frozenset[str] | None:
+    """Return the names in the references to columns, unless a query can read a column without naming it."""
+    names, ends, tables = set[str](), set[str](), set[str]()
+    for node in _nodes(tree):
+        is_table = "class" not in node and "alias" in node and "type" in node
+        if (
+            node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
+            or node.get("ref_type") == "NATURAL"
+            or node.get("column_name_alias")
+            or (is_table and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY"))
+        ):
+            return None
+        names.update(it.lower() for it in (*node.get("column_names", ()), *node.get("using_columns", ())))
+        ends.update(it.lower() for it in node.get("column_names", ())[-1:])
+        tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
+    # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
+    has_methods = any(
+        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in _nodes(tree)
+    )
+    return frozenset(names) if ends.isdisjoint(tables) and not has_methods else None
+
+
+def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
+    """Yield the position in bytes and the text of each name and keyword."""
+    data = text.encode()
+    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
+        if kind.name in ("identifier", "keyword"):
+            # Some versions of DuckDB have no tokens for comments, so a comment may follow.
+            word = data[start:end].decode().lower()
+            yield start, word.split('"')[1] if word.startswith('"') else word.replace("--", "/").split("/")[0].strip()
+
+
+def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:
+    """Return the syntax tree of the query in a statement, such as CREATE TABLE AS. Only queries have one."""
+    starts = [start for start, word in _words(duckdb, statement) if word in ("select", "from", "with")]
+    for start in [0, *starts]:
+        rest = statement.encode()[start:].decode()
+        # A query in parentheses ends before the statement does.
+        for query in (rest, f"FROM ({rest}"):
+            tree = json.loads(connection.execute("SELECT json_serialize_sql(?::VARCHAR)", [query]).fetchone()[0])
+            if tree.get("statements"):
+                node: dict[str, Any] = tree["statements"][0]["node"]
+                return node
+    return {}
+
+
+def _tables(node: Any, defined: frozenset[str]) -> Iterator[str]:
+    """Yield the names of the tables that a syntax tree reads, without those that a WITH defines."""
+    if isinstance(node, list):
+        for child in node:
+            yield from _tables(child, defined)
+    elif isinstance(node, dict):
+        if node.get("type") == "RECURSIVE_CTE_NODE":
+            defined |= {node["cte_name"].lower()}
+        for entry in (node.get("cte_map") or {}).get("map", ()):
+            yield from _tables(entry["value"], defined)
+            defined |= {entry["key"].lower()}
+        if node.get("type") == "BASE_TABLE" and (name := node["table_name"].lower()) not in defined:
+            yield name
+        yield from _tables([child for key, child in node.items() if key != "cte_map"], defined)
