@@ -250,10 +250,6 @@ impl Controller {
                     }
                     let (id, directory_id) = (way.sender_id, way.sender_directory_id);
                     let sender = Voter { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
-                    // The first voters of a restored cluster have no addresses, and need them for an election.
-                    if core.voter(id).is_some_and(|known| known.host.is_empty() && known.directory_id == directory_id) {
-                        core.peers.learn(id, &sender.host, sender.port);
-                    }
                     core.take_in(sender, request.wants_vote).await
                 }
                 _ => {

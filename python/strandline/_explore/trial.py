@@ -67,6 +67,7 @@ class Trial:
         self._traffic = Traffic()
         self._instances: list[Instance] = []
         self._zombie: Instance | None = None
+        self._replaced: Instance | None = None
         self._pending: list[Fault] = []
         self._armed: dict[Fault, RequestFault] = {}
         self._interrupted: set[int] = set()
@@ -150,9 +151,11 @@ class Trial:
             if not self._living():
                 return not self._restarts(current)
             # The second instance may have ended at a lock that the zombie holds, which does the work then.
-            if self._zombie is not None:
-                last = current.output(1)[:200]
+            if self._replaced is not current:
+                self._replaced, last = current, current.output(1)[:200]
+                offsets.end_sessions(self._cluster, self._admin, self._traffic.groups)
                 self._note("fault", "the second instance " + (f"fails ({last})" if current.exit_code else "ends"))
+            if self._zombie is not None:
                 self._wake(self._zombie)
             has_ended = False
         if self._zombie is not None:

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from pyiceberg.table import StaticTable
 
 import strandline as sl
 from support import ROOT
@@ -61,6 +62,7 @@ class Operator:
         self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
+        self.functions = ""
 
     @staticmethod
     def ports_in_a_row(count: int) -> list[int]:
@@ -80,6 +82,8 @@ class Operator:
             self.until_ready()
             if variable := re.match(r"(\w+)=", command):
                 self.variables[variable[1]] = self.output(f'{command}\necho "${variable[1]}"').strip()
+            elif re.match(r"\w+\(\) ", command):
+                self.functions += f"{command}\n"
             elif command.startswith("kill "):
                 pids = self.output(command.replace("kill", "echo", 1)).split()
                 self.output(command)
@@ -90,7 +94,7 @@ class Operator:
 
     def output(self, command: str) -> str:
         ran = subprocess.run(
-            ["sh", "-c", command],
+            ["sh", "-c", self.functions + command],
             cwd=self.folder,
             env=self.variables,
             capture_output=True,
@@ -175,6 +179,15 @@ def stored(operator: Operator) -> list[int]:
         return sorted(row["n"] for row in alice.topic("flights").scan(value="json").to_pyarrow().to_pylist())
 
 
+def tabled(operator: Operator) -> list[int]:
+    """Return the numbers in the table of the running cluster."""
+    cluster_id = operator.output("sed -n s/^cluster.id=//p secure/node-2/data/meta.properties").strip()
+    files = operator.folder.glob(f"store/tables/{cluster_id}/flights-*/metadata/*.metadata.json")
+    newest = max(files, key=lambda file: int(re.findall(r"\d+", file.name)[0]), default=None)
+    rows = StaticTable.from_metadata(str(newest)).scan().to_arrow().to_pylist() if newest else []
+    return sorted(row["n"] for row in rows)
+
+
 def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
 
@@ -193,3 +206,14 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     until("node 2 has it", lambda: ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(address)) == new)
     for node in (1, 2, 3) if IS_SOAK else (2,):
         follow(*(line.replace("node-1", f"node-{node}") for line in commands("Rolling restarts")))
+    until("the table has all records", lambda: tabled(operator) == acknowledged)
+    before = set(acknowledged)
+    follow(*commands("Backups"))
+    operator.run(*commands("Restore"))
+    restored = stored(operator)
+    assert before <= set(restored) <= set(acknowledged)
+    later = list(acknowledged)
+    with traffic(operator, later):
+        pass
+    assert stored(operator) == restored + later[len(acknowledged) :]
+    until("the new table has all records", lambda: tabled(operator) == restored + later[len(acknowledged) :])
