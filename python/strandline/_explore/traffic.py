@@ -45,6 +45,7 @@ class Traffic:
         self.last_produce = -1
         self._requests: dict[int, list[Request]] = {}
         self._open: list[Request] = []
+        self._broken: set[int] = set()
         # The first and the last request that has named each group.
         self._used: dict[str, tuple[int, int]] = {}
         self._fetches: list[int] = []
@@ -75,6 +76,8 @@ class Traffic:
 
     def _note(self, row: Request) -> None:
         self.has_transactions |= row.transactional_id is not None
+        if row.fault:
+            self._broken.add(row.connection)
         if row.group_id is not None:
             self.groups.add(row.group_id)
             first, last = self._used.get(row.group_id, (row.number, 0))
@@ -131,9 +134,9 @@ class Traffic:
         return [row for row in rows if row.fault == fault and (row.done or fault == "held")]
 
     def has_in_flight(self, since: int) -> bool:
-        """Return whether the broker is at work on a later request. Fetches wait for records, and held ones for ever."""
-        held = {row.connection for row in self._open if row.fault or row.api in _FETCHES}
-        return any(row.number > since and row.connection not in held for row in self._open)
+        """Return whether the broker is at work on a later write or join. One behind a fault may never be done."""
+        waiting = (row for row in self._open if row.api in (*WRITES, "JoinGroup", "SyncGroup"))
+        return any(row.number > since and row.connection not in self._broken for row in waiting)
 
     def first_fetch(self, since: int = -1) -> int | None:
         """Return the first fetch after this request."""

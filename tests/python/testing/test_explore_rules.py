@@ -156,10 +156,10 @@ def test_an_optional_parameter_gets_the_run_only_if_it_names_it() -> None:
     assert not any(map(takes_run, [lambda: 0, lambda argv=None: 0, partial(lambda x: 0, 1), Command()]))
 
 
-def test_a_request_is_in_flight_unless_it_waits_for_records_or_is_held() -> None:
+def test_a_write_or_a_join_is_in_flight_unless_it_is_held() -> None:
     traffic = Traffic()
     held = [row(1, "Produce", done=False, fault="held", connection=1), row(2, "Produce", done=False, connection=1)]
-    traffic.add([row(0, "Fetch", done=False), *held])
+    traffic.add([row(0, "FindCoordinator", done=False), *held])
     assert not traffic.has_in_flight(-1)
     traffic.add([row(3, "JoinGroup", done=False, connection=2)])
     assert (traffic.has_in_flight(2), traffic.has_in_flight(3)) == (True, False)
