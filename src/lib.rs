@@ -18,6 +18,7 @@
 //! |---|---|---|---|
 //! | 1 | `common` | ids, the clock, transports, shutdown, page-aligned buffers | anything above |
 //! | 2 | `config` | each broker, topic and client key once: type, default, range, text, whether it may change | the code that reads it |
+//! | 2 | `json` | the one reader and the one writer of JSON text, and the rule for two types of values | Arrow, Python |
 //! | 2 | `metrics` | the table of all metrics, their counters and their text format | the code that counts |
 //! | 2 | `record` | views of batches and records, the builder, compression, CRC | I/O, async |
 //! | 2 | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes | disks, sockets |
@@ -30,13 +31,16 @@
 //! | 4 | `registry` | schemas of values in Avro, JSON Schema and Protobuf; a registry of them as a state machine | I/O, topics |
 //! | 4 | `metadata` | the cluster image and the records that change it: a pure state machine | I/O |
 //! | 4 | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them | brokers |
+//! | 5 | `columns` | JSON values as Arrow columns, and back; the column for values of several schemas | topics |
 //! | 5 | `network` | what all clients of any Kafka cluster need: connections, metadata, offsets | logs, brokers |
 //! | 5 | `coordinator` | groups and transactions: pure state machines over their internal topics | sockets |
 //! | 5 | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller | handlers |
 //! | 5 | `replica` | leader and follower partitions: appends, reads, in-sync replicas, high watermark, fetchers, waits | groups |
 //! | 6 | `admin` | the admin client and the doctor | logs, brokers |
+//! | 6 | `codecs` | Avro, Protobuf and JSON Schema as Arrow columns, and back: a folder for each format | topics, the client |
+//! | 6 | `files` | CSV and JSON files as records, for `strandline load` | topics, the client |
 //! | 7 | `client` | producer, consumer and queue | logs, brokers |
-//! | 8 | `arrow` | topics as tables: record batches, mapped, fetched or in a store, to Arrow arrays and back | brokers, Python |
+//! | 8 | `arrow` | scans, streams and `send_table`: record batches, mapped, fetched or in a store, to Arrow arrays and back | brokers, Python |
 //! | 8 | `broker` | connects the crates above, joins the cluster; `handlers/` has one file per API, which opens with its versions and rules | the client, Arrow, Parquet |
 //! | 9 | `console` | the web page that shows a cluster, and its JSON API, for any Kafka cluster | brokers |
 //! | 9 | `server` | listeners, connections, ordered responses, memory and connection limits | Python |
@@ -44,6 +48,7 @@
 //! | 9 | `tables` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` | the inside of a broker |
 //! | 9 | `simulation` | only tests: the state machines of brokers and clients under faults, by seeds | disks, sockets |
 //! | 10 | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures | Python |
+//! | 10 | `python-json` | for the bindings: Python's objects as JSON, and back | business logic |
 //! | 11 | `cli` | the command line | business logic |
 //! | 11 | `python-runtime` | for the bindings: waiting without the GIL, fork and exit, conversions | business logic |
 //! | 12 | `python-source` | for the bindings: what the clients of one cluster share | business logic |

@@ -49,7 +49,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
             scan = narrow(scan, of_pyarrow(filter))
         if batch_size is not None:
             options["batch_size"] = batch_size
-        batches = map(pa.record_batch, _reading.batches(scan, False))
+        batches = map(pa.record_batch, _reading.complete(scan, False))
         reader = pa.RecordBatchReader.from_batches(_reading.schema(scan), batches)
         return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 

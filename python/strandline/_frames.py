@@ -6,33 +6,101 @@ refuses some types. Here each column keeps what it shows, or an error names it.
 
 from __future__ import annotations
 
-import dataclasses
 import datetime as dt
-import enum
 import json
 import math
-import numbers
 import sys
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from decimal import Decimal
+from dataclasses import dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING, Any
-from uuid import UUID
 
 from strandline._names import check_names
+from strandline._objects import Absent, Typed, groups_of, has_one_type, single
 from strandline._optional import needs
+from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
     import pandas
     import polars
     import pyarrow
 
-_MISSING = ("NoneType", "NAType", "NaTType")
+# The key in the metadata of a column that says what its cells were; `src/codecs/given.rs` reads it.
+_CELLS = "strandline.cells"
+
+
+@dataclass
+class _Columns:
+    """The use of a table's columns, as in `exported`, and what their conversion has found."""
+
+    whole: list[str]
+    timestamp: str | None
+    keys: list[str]
+    is_json: bool
+    value_format: str | None
+    allow_nan: bool
+    headers: str | None
+    json_columns: list[str] = field(default_factory=list)
+    notes: dict[str, str] = field(default_factory=dict)
+
+    def is_field(self, name: str) -> bool:
+        """Return whether a column is only a field of the value."""
+        return name not in (*self.whole, self.timestamp, *self.keys)
+
+    def table(self, columns: Sequence[Any], names: Sequence[str]) -> pyarrow.Table:
+        """Return the table of these columns."""
+        import pyarrow as pa
+
+        notes = [{_CELLS: self.notes[name]} if name in self.notes else None for name in names]
+        fields = [pa.field(name, it.type, metadata=note) for name, it, note in zip(names, columns, notes, strict=True)]
+        return pa.Table.from_arrays(columns, schema=pa.schema(fields))
+
+    def of_objects(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
+        """Convert a column of Python's objects."""
+        import pyarrow as pa
+
+        if name == self.headers:
+            return _headers(cells, name)
+        if name in (*self.whole, self.timestamp):
+            return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
+        if not self.is_field(name) or self.value_format is None:
+            # The bytes of a key depend on its route to the writer, and a query needs one type for a column.
+            is_flat = not any(isinstance(cell, Mapping | list | tuple | set) for cell in cells)
+            if (of_pandas or is_flat or not self.is_json) and has_one_type(cells, not self.is_json):
+                with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+                    return single(cells, True)
+        elif self.value_format != "json":
+            self.notes[name] = "objects"
+            try:
+                return Typed(self.is_json, of_pandas).column(cells, not self.is_json and not has_one_type(cells, True))
+            except (pa.ArrowException, TypeError, ValueError) as error:
+                raise ValueError(f"column {name!r}: {error}") from error
+        return pa.array(self.texts(cells, name), pa.large_string())
+
+    def texts(self, cells: list[Any], name: str) -> list[str | None]:
+        """Return objects as JSON. Avro and Protobuf get strings without their quotes."""
+        try:
+            texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
+        except TypeError as error:
+            raise ValueError(f"column {name!r}: {error}") from error
+        if self.is_json or name in self.keys:
+            self.json_columns.append(name)
+            return texts
+        return [json.loads(text) if text is not None and text.startswith('"') else text for text in texts]
 
 
 def exported(
-    data: object, whole: list[str], timestamp: str | None, keys: list[str], values: list[str], is_json: bool
+    data: object,
+    whole: list[str],
+    timestamp: str | None,
+    keys: list[str],
+    values: list[str],
+    is_json: bool,
+    value_format: str | None = None,
+    allow_nan: bool = False,
+    headers: str | None = None,
 ) -> tuple[object, list[str]]:
     """Return an object that exports Arrow data, and the names of its columns whose text is JSON.
 
@@ -48,130 +116,84 @@ def exported(
         The columns that are named for the key and for the value.
     is_json : bool
         Whether the value is JSON, rather than Avro or Protobuf.
+    value_format : str, optional
+        The format in which the table is sent. Without it, each column of objects gets one type that a query can use.
+    allow_nan : bool
+        Whether JSON has NaN and infinity.
+    headers : str, optional
+        The column of headers.
     """
-    table: Any
+    columns = _Columns(whole, timestamp, keys, is_json, value_format, allow_nan, headers)
+    table: object
     if isinstance(data, list | tuple) and all(isinstance(row, Mapping) for row in data):
-        named = [*whole, *filter(None, [timestamp])]
-        table, json_columns = _of_rows(data, named, [*named, *keys, *values], is_json, [*keys, timestamp])
+        table = _of_rows(data, columns, values)
         for name in keys:
             _check_key_cells([row.get(name) for row in data], name)
     else:
-        table, json_columns = _of_frame(data, whole, timestamp, keys, is_json)
+        table = _of_frame(data, columns)
     check_names(table, {*keys, *values} if values else None)
-    if is_json:
-        return table, json_columns
-    for name in json_columns:
-        if name not in keys:
-            table = _without_quotes(table, name)
-    return table, [name for name in json_columns if name in keys]
+    return table, columns.json_columns
 
 
-def _without_quotes(table: Any, name: str) -> object:
-    """Replace the JSON strings in a column with their text: Avro and Protobuf write the cells as they are."""
-    of_polars = hasattr(table, "with_columns")
-    cells = table[name].to_list() if of_polars else table[name].to_pylist()
-    texts = [json.loads(cell) if cell is not None and cell.startswith('"') else cell for cell in cells]
-    if of_polars:
-        return table.with_columns(sys.modules["polars"].Series(name, texts, table[name].dtype))
-    return table.set_column(table.column_names.index(name), name, sys.modules["pyarrow"].array(texts, "string"))
+def written(value: object) -> str:
+    """Return a value as JSON, as `Producer.send` writes a key.
+
+    Raises
+    ------
+    TypeError
+        If JSON has no form for it.
+    """
+    return _json_texts([value], "key", False)[0] or "null"
 
 
-def _of_rows(
-    rows: Sequence[Mapping[Any, object]], whole: list[str], named: list[str], is_json: bool, no_nan: list[Any]
-) -> tuple[pyarrow.Table, list[str]]:
-    """Convert dicts, whose fields may differ, to a table. In the fields `no_nan`, NaN is a missing value."""
+def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: list[str]) -> pyarrow.Table:
+    """Convert dicts, whose fields may differ, to a table."""
     pa = needs("pyarrow", "send_table of a list")
     if not rows:
-        return pa.table({name: pa.nulls(0) for name in [*named, "value"]}), []
-    columns, json_columns = {}, []
-    for field in dict.fromkeys(field for row in rows for field in row):
-        name, cells = _name(field), [_unwrapped(row.get(field), field in whole) for row in rows]
-        if name in columns:
+        named = [*columns.whole, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
+        return pa.table({name: pa.nulls(0) for name in named})
+    made = {}
+    for own in dict.fromkeys(chain.from_iterable(rows)):
+        name = own if isinstance(own, str) else written(own).strip('"')
+        if name in made:
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
-        kinds = {_group(type(cell)) for cell in cells if cell is not None}
-        # pyarrow adds fields to nested dicts, and converts integers beside floats.
-        is_exact = len(kinds) <= 1 and not any(issubclass(kind, Mapping | list | tuple | set) for kind in kinds)
-        if is_json and name not in whole and _loses_time(cells):
-            is_exact = False
-        are_numbers = kinds <= {numbers.Integral, numbers.Real}
-        # Only a column of floats can keep NaN and infinity.
-        is_exact |= are_numbers and any(isinstance(cell, float) and not math.isfinite(cell) for cell in cells)
-        if is_exact or (not is_json and (are_numbers or (len(kinds) == 1 and not _is_mixed_inside(cells, is_json)))):
-            with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
-                columns[name] = pa.array(cells, from_pandas=not are_numbers or name in no_nan)
-                continue
-        if name in whole:
-            columns[name] = _whole_cells(cells, name)
-            continue
-        columns[name] = pa.array(_texts(cells, (cell is None for cell in cells), name), pa.string())
-        json_columns.append(name)
-    if not columns:
-        # A table without columns keeps its number of rows.
-        return pa.table({"row": pa.nulls(len(rows))}).select([]), []
-    return pa.table(columns), json_columns
+        absent = Absent() if not columns.is_json and columns.is_field(name) else None
+        made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
+    # A table without columns keeps its number of rows.
+    return columns.table([*made.values()], [*made]) if made else pa.table({"row": pa.nulls(len(rows))}).select([])
 
 
-def _unwrapped(cell: Any, is_whole: bool) -> Any:
-    """Convert what pyarrow would misread or refuse: a masked array of numpy, and a day of numpy as a timestamp."""
-    kind = type(cell).__name__
-    if is_whole and kind == "datetime64":
-        return cell.astype("datetime64[ms]")
-    return cell.tolist() if kind == "MaskedArray" else None if kind == "MaskedConstant" else cell
-
-
-def _loses_time(cells: Iterable[object]) -> bool:
-    """Return whether pyarrow would drop nanoseconds or a zone of these objects, or add a zone."""
-    times = dt.datetime | dt.time | dt.timedelta
-    have_zone = set()
-    for cell in cells:
-        if not isinstance(cell, times):
-            # Cells of several kinds do not go through pyarrow.
-            if isinstance(cell, str | int):
-                return False
-        elif type(cell).__name__ != "NaTType":
-            has_zone = getattr(cell, "tzinfo", None) is not None
-            have_zone.add(has_zone)
-            nanos = getattr(cell, "nanosecond", 0) or getattr(cell, "nanoseconds", 0)
-            if nanos or (has_zone and isinstance(cell, dt.time)):
-                return True
-    return len(have_zone) > 1
-
-
-def _is_mixed_inside(cells: Iterable[object], is_json: bool) -> bool:
-    """Return whether pyarrow would convert values within dicts and lists, to give each field one type."""
-    fields: dict[object, list[object]] = {}
-    for cell in cells:
-        if isinstance(cell, Mapping):
-            for name, part in cell.items():
-                fields.setdefault(name, []).append(part)
-        elif isinstance(cell, list | tuple):
-            fields.setdefault(None, []).extend(cell)
-    for parts in fields.values():
-        kinds = {_group(kind) for kind in set(map(type, parts)) if kind.__name__ not in _MISSING}
-        if any(issubclass(kind, Mapping | list | tuple) for kind in kinds):
-            if _is_mixed_inside(parts, is_json):
-                return True
-        elif len(kinds - {numbers.Integral} if numbers.Real in kinds else kinds) > 1:
-            # In pandas, NaN is a missing value of any type.
-            present = (it for it in parts if not (isinstance(it, float) and math.isnan(it)))
-            if len({_group(type(it)) for it in present if type(it).__name__ not in _MISSING}) > 1:
-                return True
-        elif is_json and _loses_time(parts):
-            return True
-    return False
-
-
-def _whole_cells(cells: list[object], name: str) -> pyarrow.Array:
-    """Convert cells of several kinds that are keys, values or headers by themselves."""
+def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:
+    """Convert cells that are keys, values, timestamps or partitions by themselves."""
     import pyarrow as pa
 
-    if all(isinstance(cell, Mapping | None) for cell in cells):
-        with suppress(pa.ArrowException, TypeError):
-            return pa.array(cells, pa.map_(pa.string(), pa.binary()))
-    elif all(isinstance(cell, str | bytes | None) for cell in cells):
-        return pa.array(cells, pa.binary())
+    cells = [cell.astype("datetime64[ms]") if getattr(cell, "dtype", None) == "M8[D]" else cell for cell in cells]
+    groups = groups_of(cells)
+    # pyarrow makes dates of times that come after a date, and floats of integers, which as keys have other bytes.
+    has_fractions = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
+    if (dt.date not in groups or len(groups) == 1) and not has_fractions:
+        with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+            nan_is_null = of_pandas or is_timestamp or not groups <= {int, float}
+            return pa.array(cells, from_pandas=True) if is_key else single(cells, nan_is_null)
     kinds = ", ".join(sorted({type(cell).__name__ for cell in cells if cell is not None}))
     raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
+
+
+def _headers(cells: list[Any], name: str) -> pyarrow.Array:
+    """Convert the headers of each row: a dict, pairs, or the dicts with `key` and `value` that a scan has."""
+    import pyarrow as pa
+
+    def pairs(cell: Any) -> list[object] | None:
+        if not groups_of([cell]) or isinstance(cell, float):
+            return None
+        if isinstance(cell, Mapping):
+            return [*cell.items()]
+        return [(it["key"], it["value"]) if isinstance(it, Mapping) else (*it,) for it in cell]
+
+    try:
+        return pa.array(map(pairs, cells), pa.map_(pa.string(), pa.binary()))
+    except (pa.ArrowException, TypeError, KeyError) as error:
+        raise ValueError(f"headers: column {name!r} must have dicts or pairs of text and bytes: {error}") from error
 
 
 def _check_key_cells(cells: list[object], name: str) -> None:
@@ -219,10 +241,8 @@ def _warn_of_whole_floats(present: list[float], name: str) -> None:
         warnings.warn(f"{sentence}: cast it to integers for integer keys", stacklevel=4)
 
 
-def _of_frame(
-    data: object, whole: list[str], timestamp: str | None, keys: list[str], is_json: bool
-) -> tuple[object, list[str]]:
-    pandas, polars = sys.modules.get("pandas"), sys.modules.get("polars")
+def _of_frame(data: object, columns: _Columns) -> object:
+    pandas, polars, keys = sys.modules.get("pandas"), sys.modules.get("polars"), columns.keys
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for at, name in enumerate(data.columns):
             if str(name) in keys:
@@ -232,7 +252,7 @@ def _of_frame(
                 _check_key(data.index.get_level_values(at).to_series(), str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
-            return _of_pandas(data, whole, timestamp, is_json)
+            return _of_pandas(data, columns)
     elif (pyarrow := sys.modules.get("pyarrow")) is not None and isinstance(data, pyarrow.Table):
         for name, column in zip(data.column_names, data.columns, strict=True):
             if name in keys and column.null_count and pyarrow.types.is_floating(column.type):
@@ -241,17 +261,15 @@ def _of_frame(
         for name in {*keys} & {*data.columns}:
             if data[name].null_count() and data[name].dtype.is_float():
                 _warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
-        return _of_polars(data, whole)
+        return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         raise TypeError("data is a LazyFrame, which has no rows yet: send the result of its method collect()")
     elif isinstance(data, dict):
         raise TypeError("data is dict: write [data] for one row, or pyarrow.table(data) for a dict of columns")
-    return data, []
+    return data
 
 
-def _of_pandas(
-    frame: pandas.DataFrame, whole: list[str], timestamp: str | None, for_json: bool
-) -> tuple[pyarrow.Table, list[str]]:
+def _of_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table:
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
@@ -268,18 +286,15 @@ def _of_pandas(
     except (pa.ArrowException, TypeError, ValueError) as error:
         reason = ". ".join(map(str, error.args))
         raise ValueError(f"{reason}: convert this column to text or numbers") from error
-    columns = dict(zip(others, table.columns, strict=True))
+    made = dict(zip(others, table.columns, strict=True))
+    for at, dtype in enumerate(frame.dtypes):
+        # Only these types have no other way to say that a value is missing.
+        if dtype in ("float32", "float64") and at in made and made[at].null_count and columns.is_field(names[at]):
+            columns.notes[names[at]] = "nan"
+            made[at] = made[at].fill_null(math.nan) if columns.allow_nan else made[at]
     special |= {frame.shape[1] + at: values for at, values in enumerate(levels.values())}
-    json_columns = []
-    for at, series in special.items():
-        name = names[at]
-        is_field = series.dtype == object and name not in (*whole, timestamp)
-        if is_field and ((for_json and _loses_time(series)) or _is_mixed_inside(series, for_json)):
-            columns[at], is_json = pa.array(_texts(series, series.isna(), name), pa.string()), True
-        else:
-            columns[at], is_json = _column(series, name, name in whole, name == timestamp)
-        json_columns += [name] if is_json else []
-    return pa.table([columns[at] for at in range(len(names))], names), json_columns
+    made |= {at: _column(series, names[at], columns) for at, series in special.items()}
+    return columns.table([made[at] for at in range(len(names))], names)
 
 
 def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
@@ -314,37 +329,37 @@ def _is_special(dtype: Any) -> bool:
     return isinstance(dtype, np.dtype) and (dtype.kind in "cO" or (dtype.kind == "f" and dtype.itemsize > 8))
 
 
-def _column(series: pandas.Series, name: str, is_whole: bool, is_timestamp: bool) -> tuple[pyarrow.Array, bool]:
-    """Convert a column; return whether its text is JSON."""
+def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Array:
     import pandas as pd
     import pyarrow as pa
 
     dtype: Any = series.dtype
     if not _is_special(dtype):
-        return _plain(series), False
+        return _plain(series)
     if isinstance(dtype, pd.CategoricalDtype):
-        values, is_json = _column(pd.Series(dtype.categories), name, is_whole, is_timestamp)
         codes = series.cat.codes.to_numpy()
-        return values.take(pa.array(codes, mask=codes < 0)), is_json
+        return _column(pd.Series(dtype.categories), name, columns).take(pa.array(codes, mask=codes < 0))
     if isinstance(dtype, pd.SparseDtype):
-        return _column(series.sparse.to_dense(), name, is_whole, is_timestamp)
+        return _column(series.sparse.to_dense(), name, columns)
     missing = series.isna().to_numpy()
     if isinstance(dtype, pd.PeriodDtype):
-        if is_timestamp:
-            return _plain(series.dt.to_timestamp()), False
-        return pa.array(series.astype(str).to_numpy(object), pa.string(), mask=missing), False
+        if name == columns.timestamp:
+            return _plain(series.dt.to_timestamp())
+        return pa.array(series.astype(str).to_numpy(object), pa.string(), mask=missing)
     if isinstance(dtype, pd.IntervalDtype):
         ends = [pa.array(end, from_pandas=True) for end in (series.array.left, series.array.right)]
         closed = pa.array([dtype.closed] * len(series), pa.string())
-        return pa.StructArray.from_arrays([*ends, closed], ["left", "right", "closed"], mask=pa.array(missing)), False
+        return pa.StructArray.from_arrays([*ends, closed], ["left", "right", "closed"], mask=pa.array(missing))
     if dtype.kind == "c":
         raise ValueError(f"column {name!r} has complex numbers, which JSON lacks: send their real and imaginary parts")
     if dtype.kind == "f":
         double = series.astype("float64")
         if not ((double == series) | missing).all():
             raise ValueError(f"column {name!r} is {dtype}, and has a number that float64 would round: convert it first")
-        return _plain(double), False
-    return _objects(series, missing, name, is_whole or is_timestamp)
+        return _plain(double)
+    return columns.of_objects(
+        [None if lacks else it for it, lacks in zip(series.tolist(), missing, strict=True)], name, True
+    )
 
 
 def _plain(series: pandas.Series) -> pyarrow.Array:
@@ -354,44 +369,7 @@ def _plain(series: pandas.Series) -> pyarrow.Array:
     return array.combine_chunks() if isinstance(array, pa.ChunkedArray) else array
 
 
-def _objects(series: pandas.Series, missing: Any, name: str, is_whole: bool) -> tuple[pyarrow.Array, bool]:
-    """Convert a column of Python objects: to an Arrow type if all are of one kind, and to JSON otherwise."""
-    import pyarrow as pa
-
-    kinds = {type(value) for value in series[~missing]}
-    if any(kind.__name__ == "MaskedArray" for kind in kinds):
-        return _objects(series.map(lambda cell: _unwrapped(cell, False)), missing, name, is_whole)
-    groups = {_group(kind) for kind in kinds}
-    # pyarrow makes dates of times that come after a date.
-    if len(groups) <= 1 or (is_whole and not groups >= {dt.date, dt.datetime}):
-        try:
-            return _plain(series), False
-        except (pa.ArrowException, TypeError, ValueError, OverflowError):
-            # For example numbers of more than 64 bits, or lists with values of several kinds.
-            pass
-    if is_whole:
-        names = ", ".join(sorted(kind.__name__ for kind in kinds))
-        raise ValueError(f"column {name!r} has values of type {names}: convert them to text, bytes or numbers")
-    return pa.array(_texts(series, missing, name), pa.string()), True
-
-
-def _group(kind: type) -> type:
-    """Return a type that represents all types whose values pyarrow converts together without a change."""
-    # numpy's booleans have the same name.
-    if kind.__name__ in ("bool", "bool_"):
-        return bool
-    groups = (numbers.Integral, numbers.Real, dt.datetime, dt.timedelta, str)
-    return next((group for group in groups if issubclass(kind, group)), kind)
-
-
-def _texts(values: Iterable[object], missing: Iterable[bool], name: str) -> list[str | None]:
-    try:
-        return [None if is_missing else written(value) for value, is_missing in zip(values, missing, strict=True)]
-    except TypeError as error:
-        raise ValueError(f"column {name!r}: {error}") from error
-
-
-def _of_polars(frame: polars.DataFrame, whole: list[str]) -> tuple[polars.DataFrame, list[str]]:
+def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
     import polars as pl
 
     wide = {getattr(pl, name) for name in ("Int128", "UInt128") if hasattr(pl, name)}
@@ -401,100 +379,18 @@ def _of_polars(frame: polars.DataFrame, whole: list[str]) -> tuple[polars.DataFr
         return dtype == pl.Object or dtype in wide or any(is_special(known) for known in inner if known is not None)
 
     special = [name for name, dtype in frame.schema.items() if is_special(dtype)]
-    for name in special:
-        column = frame[name]
-        if name in whole:
-            raise ValueError(
-                f"column {name!r} is {column.dtype}: convert it to text, bytes or numbers of up to 64 bits"
-            )
-        values = column.to_list()
-        texts = _texts(values, (value is None for value in values), name)
-        frame = frame.with_columns(pl.Series(name, texts, pl.String))
-    return frame, special
-
-
-def written(value: object) -> str:
-    """Return a value as JSON, in the forms in which other columns are written.
-
-    Raises
-    ------
-    TypeError
-        If the value has no such form.
-    """
-    if type(value).__name__ in _MISSING:
-        return "null"
-    match value:
-        case bool():
-            return "true" if value else "false"
-        case enum.Enum():
-            return written(value.value)
-        case int():
-            return str(int(value))
-        case float() | Decimal():
-            # Infinities are null too, as everywhere.
-            return str(value) if Decimal(value).is_finite() else "null"
-        case str():
-            try:
-                value.encode()
-            except UnicodeEncodeError:
-                return json.dumps(value)
-            return json.dumps(value, ensure_ascii=False)
-        case bytes() | bytearray() | memoryview():
-            return f'"{value.hex()}"'
-        case dt.datetime():
-            utc = value if value.tzinfo is None else value.astimezone(dt.timezone.utc)
-            return f'"{utc.isoformat().replace("+00:00", "Z")}"'
-        case dt.timedelta():
-            micros = (value.days * 86_400 + value.seconds) * 10**6 + value.microseconds
-            return _duration(micros * 1000 + getattr(value, "nanoseconds", 0))
-        case UUID() | dt.date() | dt.time():
-            return f'"{value}"' if isinstance(value, UUID) else f'"{value.isoformat()}"'
-        case Mapping():
-            fields = (f"{json.dumps(_name(key), ensure_ascii=False)}:{written(part)}" for key, part in value.items())
-            return f"{{{','.join(fields)}}}"
-        case list() | tuple() | set() | frozenset():
-            return f"[{','.join(map(written, value))}]"
-    return _of_library(value)
-
-
-def _duration(nanos: int) -> str:
-    seconds, rest = divmod(abs(nanos), 10**9)
-    digits = f"{seconds}.{rest:09}".rstrip("0").rstrip(".")
-    return f'"{"-" if nanos < 0 else ""}PT{digits}S"'
-
-
-def _name(key: object) -> str:
-    return key if isinstance(key, str) else written(key).strip('"')
-
-
-def _of_library(value: object) -> str:
-    """Return a dataclass, a pydantic model, or a value of numpy or pandas as JSON."""
-    kind = type(value)
-    if (dump := getattr(kind, "model_dump_json", None)) is not None:
-        return str(dump(value))
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return written({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
-    if kind.__module__.startswith("numpy"):
-        known: Any = value
-        if getattr(known, "dtype", None) is not None and known.dtype.kind == "f" and not known.shape:
-            # Its own digits: as a double, 1.1 of 32 bits has more.
-            return written(Decimal(str(known)))
-        if kind.__name__ in ("datetime64", "timedelta64"):
-            micros = known.astype(f"{kind.__name__}[us]")
-            if micros.item() is None or micros == known:
-                return written(micros.item())
-            nanos = known.astype(f"{kind.__name__}[ns]")
-            return f'"{nanos}"' if kind.__name__ == "datetime64" else _duration(nanos.item())
-        if known.dtype.kind in "mM":
-            # As a list, nanoseconds would be integers.
-            return written(list(known) if known.shape else known[()])
-        if known.dtype.kind != "c":
-            return written(known.tolist())
-    if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
-        return written(value.as_py())
-    if kind.__name__ == "Period":
-        return f'"{value}"'
-    if kind.__name__ == "Interval":
-        interval: Any = value
-        return written({"left": interval.left, "right": interval.right, "closed": interval.closed})
-    raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
+    for name in {*special} & {*columns.whole}:
+        raise ValueError(
+            f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"
+        )
+    if special and columns.value_format not in (None, "json"):
+        # polars has no unions.
+        made = [
+            columns.of_objects(it.to_list(), it.name, False) if it.name in special else it.to_arrow() for it in frame
+        ]
+        return columns.table(made, frame.columns)
+    return (
+        frame.with_columns(pl.Series(it, columns.texts(frame[it].to_list(), it), pl.String) for it in special)
+        if special
+        else frame
+    )

@@ -1,4 +1,4 @@
-"""A scan as a `pandas.DataFrame`: pyarrow converts it from view columns, except for two kinds of columns.
+"""The one conversion of an Arrow table to a `pandas.DataFrame`, which works like a frame that pandas has made itself.
 
 Integers beside nulls would become floating point numbers, which round those of more than 53 bits. They get the nullable
 types of pandas instead, and Python's integers inside lists and structs. And pyarrow creates an array for the headers of
@@ -7,35 +7,78 @@ each row, which takes longer than everything else. If no row has headers, one em
 
 from __future__ import annotations
 
+import warnings
 from itertools import repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from strandline import _reading
-
-if TYPE_CHECKING:
-    from strandline._progress import Progress
-    from strandline._strandline import NativeScan
+from strandline._arrays import has, is_view, replaced, without_views
 
 
-def to_pandas(scan: NativeScan, progress: Progress, options: dict[str, Any]) -> pd.DataFrame:
-    """Read the whole scan.
+def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
+    """Convert a table, with the options of `pyarrow.Table.to_pandas`.
 
-    View types are sufficient here, because pandas copies values into objects of its own.
+    Integers are nullable only beside nulls. With `types_mapper=stable_type`, no type depends on the values.
     """
-    table = _reading.table(scan, True, progress)
-    own = {} if options.get("types_mapper") else _own_columns(table, "integer_object_nulls" not in options)
-    # Blocks of a single column need no second copy.
+    has_mapper = bool(options.get("types_mapper"))
+    # pandas copies the views at the top into objects of its own, and cannot use any others.
+    if has_mapper or any(not is_view(it) and has(it, is_view) for it in table.schema.types):
+        table = without_views(table)
+    own = {} if has_mapper else _own_columns(table, "integer_object_nulls" not in options)
+    others = table.drop_columns([*own])
     options = {"split_blocks": True, "integer_object_nulls": True, **options}
-    others = [name for name in table.column_names if name not in own]
-    frame: pd.DataFrame = table.select(others).to_pandas(**options)
-    if not own:
-        return frame
+    try:
+        frame = others.to_pandas(**options)
+    except (ValueError, OverflowError):
+        for at, name in enumerate(others.column_names):
+            others = others.set_column(at, name, _convertible(others.select([at]), options)[0])
+        frame = others.to_pandas(**options)
     columns = {name: own[name] if name in own else frame[name] for name in table.column_names}
-    return pd.DataFrame(columns, index=frame.index, copy=False)
+    # Arrow's memory is read-only. This is the only copy of a column of numbers.
+    return pd.DataFrame(columns, index=frame.index, copy=True)
+
+
+def stable_type(kind: pa.DataType) -> Any:
+    """Return a type of pandas that holds all values of a type, also null; `None` if pyarrow's own choice does."""
+    if pa.types.is_integer(kind):
+        # `Int64` for int64, `UInt8` for uint8.
+        return pd.api.types.pandas_dtype(str(kind).replace("uint", "UInt").replace("int", "Int"))
+    if pa.types.is_boolean(kind):
+        return pd.BooleanDtype()
+    return pd.ArrowDtype(kind) if pa.types.is_nested(kind) and has(kind, _changes_as_object) else None
+
+
+def _changes_as_object(kind: pa.DataType) -> bool:
+    """Return whether values of this type lose something within the objects that pandas makes of a nested column."""
+    return bool(pa.types.is_map(kind) or pa.types.is_temporal(kind) or kind in (pa.float32(), pa.float16()))
+
+
+def _convertible(column: pa.Table, options: dict[str, Any]) -> pa.Table:
+    """Return a table of one column, with text for its dates and times if Python's types cannot hold one of them."""
+
+    def text(times: pa.Array) -> pa.Array:
+        if pa.types.is_time(times.type):
+            return times.cast(pa.string())
+        # Arrow's own text ends with the year 32,767.
+        zone: Any = "UTC" if getattr(times.type, "tz", None) else "naive"
+        texts = np.datetime_as_string(times.to_numpy(zero_copy_only=False), timezone=zone)
+        return pa.array(texts, pa.string(), mask=times.is_null().to_numpy(zero_copy_only=False))
+
+    try:
+        column.to_pandas(**options)
+    except (ValueError, OverflowError) as error:
+        if not has(column.schema.types[0], _is_time):
+            raise
+        warnings.warn(f"column {column.column_names[0]!r} has its dates and times as text: {error}", stacklevel=4)
+        return replaced(column, _is_time, text)
+    return column
+
+
+def _is_time(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_date(kind) or pa.types.is_time(kind) or pa.types.is_timestamp(kind))
 
 
 def _own_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
@@ -43,9 +86,7 @@ def _own_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
     own: dict[str, Any] = {}
     for name, column in zip(table.column_names, table.columns, strict=True):
         if exact and pa.types.is_integer(column.type) and column.null_count:
-            # `Int64` for int64, `UInt8` for uint8.
-            dtype = pd.api.types.pandas_dtype(str(column.type).replace("uint", "UInt").replace("int", "Int"))
-            own[name] = dtype.__from_arrow__(column)
+            own[name] = stable_type(column.type).__from_arrow__(column)
         elif _is_empty(column):
             nothing = np.empty(0, dtype=object)
             nothing.setflags(write=False)

@@ -46,14 +46,16 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
     from pyarrow import parquet
 
     from strandline import _reading
+    from strandline._arrays import for_parquet
     from strandline._progress import reported
 
     rows = 0
     batches = scan.batches(False, whole=whole)
-    with parquet.ParquetWriter(file, _reading.schema(scan), **options) as writer:
+    schema = for_parquet(pa.Table.from_batches([], _reading.schema(scan))).schema
+    with parquet.ParquetWriter(file, schema, **options) as writer:
         for batch in reported(batches, progress, scan.topic):
-            made = pa.record_batch(batch)
-            writer.write_batch(made)
+            made = for_parquet(pa.Table.from_batches([pa.record_batch(batch)]))
+            writer.write_table(made)
             rows += made.num_rows
     return None if batches.outgrown else rows
 
@@ -169,17 +171,22 @@ def _scan(arguments: Sequence[str]) -> int:
     except ImportError:
         print("strandline: --format parquet needs pyarrow: pip install pyarrow", file=sys.stderr)
         return 1
+    from strandline._arrays import for_parquet
+
     command = [sys.executable, "-m", "strandline", *_as_arrow(arguments)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as scan:
         assert scan.stdout is not None
         pipe = _Counted(sys.stdout.buffer)
         try:
-            with pa.ipc.open_stream(scan.stdout) as reader, parquet.ParquetWriter(pipe, reader.schema) as writer:
+            with (
+                pa.ipc.open_stream(scan.stdout) as reader,
+                parquet.ParquetWriter(pipe, for_parquet(pa.Table.from_batches([], reader.schema)).schema) as writer,
+            ):
                 # Until all rows have arrived, a footer would make an incomplete file look valid.
                 pipe.ends = True
                 for batch in reader:
                     pipe.ends = False
-                    writer.write_batch(batch)
+                    writer.write_table(for_parquet(pa.Table.from_batches([batch])))
                     pipe.ends = True
                 pipe.ends = scan.wait() != 0
         except pa.ArrowInvalid:

@@ -56,7 +56,7 @@ def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
     """Read batch by batch: polars would read a whole stream, and memory use must stay bounded."""
-    for batch in _reading.batches(scan, True):
+    for batch in _reading.complete(scan, True):
         yield pl.DataFrame(batch)
 
 

@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeBatch, NativeScan
 
+# The largest scan that is read once more to fix its types for queries.
+_CHECKED_BYTES = 256 << 20
+
 
 def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
     """Read batch by batch; with `views`, bytes have view types unless the scan has another layout."""
@@ -44,6 +47,23 @@ def fixed(scan: NativeScan) -> NativeScan:
         # The part that has this record reports it.
         return scan.widened()
     return scan.widened() if reader.outgrown else scan
+
+
+def for_queries(scan: NativeScan) -> NativeScan:
+    """Return the scan for a library that needs the types before it reads: they fit every value, unless it is large."""
+    return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
+
+
+def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
+    """Read batch by batch for a query, whose result would not show that a valid value has become null."""
+    reader = scan.batches(views)
+    for batch in reader:
+        if reader.has_lost_values:
+            raise ValueError(
+                f"a value of topic {scan.topic} does not fit the type that was inferred from other records, and the "
+                "scan is too large to check in advance: give a schema with a type for all values"
+            )
+        yield batch
 
 
 def only(scan: NativeScan, names: Collection[str]) -> NativeScan:

@@ -289,6 +289,7 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
 def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
+def _json_texts(cells: list[Any], style: str, allow_nan: bool) -> list[str | None]: ...
 
 @final
 class _Convert:
@@ -1817,7 +1818,7 @@ class Producer(_Producers):
         """Send the rows of a table as records, and wait until each is written or known to have failed.
 
         The table is read batch by batch, so it may be larger than memory; no row becomes a Python object. While
-        `buffer_memory` is used up this waits, as `send` does.
+        `buffer_memory` is used up this waits, as `send` does. Rows that fail are also logged as an error.
 
         Parameters
         ----------
@@ -1852,7 +1853,7 @@ class Producer(_Producers):
             A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
             current time, which is also the default.
         headers : str, optional
-            A column of `list<struct<key, value>>`, as in a scan, or of maps.
+            A column of `list<struct<key, value>>`, as in a scan, or of maps, dicts or lists of pairs.
 
         Returns
         -------
@@ -4568,6 +4569,8 @@ class NativeScan:
         types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
         inferred column, and `outgrown` is set.
         """
+    def estimated_size(self) -> int:
+        """Return about how many bytes of the log it has."""
     def widened(self) -> NativeScan:
         """Return the same scan with column types that fit every value; this reads all records."""
     def count(self) -> int:
@@ -4749,6 +4752,9 @@ class NativeBatches:
     @property
     def outgrown(self) -> bool:
         """Whether the batches ended because the scan must be `widened`."""
+    @property
+    def has_lost_values(self) -> bool:
+        """Whether a valid value so far is null because it does not fit the inferred type of its column."""
     def __iter__(self) -> Self: ...
     def __next__(self) -> NativeBatch: ...
 

@@ -146,7 +146,8 @@ class Scan:
 
         If the fields of JSON values were inferred, the table's columns fit every value: `schema` is inferred from a
         sample, and if a record has other fields or values of other types, the whole scan is read once more.
-        `to_pandas`, `to_polars` and `write_parquet` do the same.
+        `to_pandas`, `to_polars` and `write_parquet` do the same. `to_duckdb`, `dataset` and `scan_polars` read a scan
+        of up to 256 MB once in advance.
 
         Parameters
         ----------
@@ -197,9 +198,9 @@ class Scan:
         """
         needs("pandas", "Scan.to_pandas")
         needs("pyarrow", "Scan.to_pandas")
-        from strandline._pandas import to_pandas
+        from strandline._pandas import to_frame
 
-        return to_pandas(self._native, progress, options)
+        return to_frame(_reading.table(self._native, True, progress), **options)
 
     def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
         """Read the whole scan into a `polars.DataFrame`.
@@ -229,7 +230,7 @@ class Scan:
         needs("polars", "Scan.scan_polars")
         from strandline._polars import scan_polars
 
-        return scan_polars(self._native)
+        return scan_polars(_reading.for_queries(self._native))
 
     def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None) -> duckdb.DuckDBPyRelation:
         """Return a DuckDB relation that reads only what its queries need.
@@ -261,7 +262,9 @@ class Scan:
         return relation
 
     def to_dask(self, npartitions: int | None = None) -> dask.dataframe.DataFrame:
-        """Return a Dask frame with Arrow's types, whose partitions are `splits` that read only the columns in use.
+        """Return a Dask frame whose partitions are `splits` that read only the columns in use.
+
+        Timestamps have the type of pandas, and all other columns have Arrow's types.
 
         Parameters
         ----------
@@ -297,7 +300,7 @@ class Scan:
         needs("pyarrow.dataset", "Scan.dataset")
         from strandline._dataset import ScanDataset
 
-        return ScanDataset(self._native)
+        return ScanDataset(_reading.for_queries(self._native))
 
     def count(self) -> int:
         """Count the records from the headers of their batches, without decoding them.

@@ -13,19 +13,17 @@ use arrow_array::{
     LargeListArray, RecordBatch, UInt64Array, new_null_array,
 };
 use arrow_buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
-use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{ArrowError, DataType};
 use arrow_select::take::take;
 use strandline_client::ClientError;
 use strandline_client::producer::Record;
-use strandline_common::ids::Timestamp;
 use strandline_record::Header;
 use strandline_registry::framing::VALUE_HEADER;
 
-use super::objects::{Objects, in_utc};
-use super::plan::{Recipe, TablePlan, Target, Unpacking, scale, unpacking};
-use super::schema_values::WritesRows;
-use super::schema_values::types::flat;
+use super::objects::Objects;
+use super::plan::{Recipe, TablePlan, Target, Unpacking, unpacking};
+use strandline_codecs::{WritesRows, recast};
+use strandline_columns::types::{flat, per_second};
 
 const MILLIS_OF_A_DAY: i64 = 86_400_000;
 
@@ -106,12 +104,11 @@ impl Rows {
                 Recipe::Null => Source::Cells(Cells::Null),
                 Recipe::Column(index) => Source::Cells(Cells::new(batch.column(*index))?),
                 Recipe::Object(object) => {
-                    let columns = object.columns.iter().map(|index| in_utc(batch.column(*index)));
-                    Source::Object(columns.collect::<Result<_, _>>()?)
+                    Source::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
                 }
                 Recipe::Schema(recipe) => {
                     let columns = recipe.columns().iter().zip(recipe.kinds());
-                    let columns = columns.map(|(index, kind)| exactly(batch.column(*index), kind));
+                    let columns = columns.map(|(index, kind)| recast(batch.column(*index), kind));
                     Source::Schema(columns.collect::<Result<_, _>>()?)
                 }
             })
@@ -120,14 +117,14 @@ impl Rows {
             Target::Column(index) => Some(integers(batch.column(index))?),
             Target::ByKey | Target::At(_) => None,
         };
-        let tombstones = plan.tombstones.map(|index| exactly(&unpack(batch.column(index))?, &DataType::Boolean));
+        let tombstones = plan.tombstones.map(|index| recast(&unpack(batch.column(index))?, &DataType::Boolean));
         Ok(Rows {
             tombstones: tombstones.transpose()?.map(|marks| marks.as_boolean().clone()),
             count: batch.num_rows(),
             key: source(&plan.key)?,
             value: source(&plan.value)?,
             partition,
-            timestamp: plan.timestamp.map(|index| millis(batch.column(index))).transpose()?,
+            timestamp: plan.timestamp.map(|index| millis(batch.column(index), plan)).transpose()?,
             headers: plan.headers.map(|index| HeaderCells::new(batch.column(index))).transpose()?.flatten(),
         })
     }
@@ -214,11 +211,14 @@ impl Source {
 impl Next<'_> {
     #[inline]
     fn get(&mut self, row: usize) -> Result<Option<&[u8]>, ClientError> {
-        match self {
-            Next::Cells(cells) => Ok(cells.get(row)),
+        let made = match self {
+            Next::Cells(cells) => return Ok(cells.get(row)),
             Next::Object(objects) => objects.write(row).map(Some),
-            Next::Schema(recipe, columns, buffer) => Ok(recipe.write(columns, row, buffer)?.then_some(buffer)),
-        }
+            Next::Schema(recipe, columns, buffer) => {
+                recipe.write(columns, row, buffer).map(|has| has.then_some(&**buffer))
+            }
+        };
+        made.map_err(|reason| ClientError::Invalid(reason.into()))
     }
 }
 
@@ -228,7 +228,7 @@ impl Cells {
         Ok(match unpacking(flat.data_type()) {
             Some(Unpacking::Null) => Cells::Null,
             Some(Unpacking::Bytes(kind)) => {
-                let bytes = exactly(&flat, &kind)?;
+                let bytes = recast(&flat, &kind)?;
                 match kind {
                     DataType::Binary => Cells::Small(bytes.as_binary().clone()),
                     DataType::LargeBinary => Cells::Large(bytes.as_binary().clone()),
@@ -236,7 +236,7 @@ impl Cells {
                     _ => Cells::Fixed(bytes.as_fixed_size_binary().clone()),
                 }
             }
-            Some(Unpacking::Number(kind)) => Cells::Fixed(big_endian(&exactly(&flat, &kind)?)?),
+            Some(Unpacking::Number(kind)) => Cells::Fixed(big_endian(&recast(&flat, &kind)?)?),
             None => {
                 let sentence = format!("type {} cannot be converted to bytes", flat.data_type());
                 return Err(ArrowError::InvalidArgumentError(sentence));
@@ -272,7 +272,7 @@ impl HeaderCells {
             | DataType::ListView(item)
             | DataType::LargeListView(item)
             | DataType::FixedSizeList(item, _) => {
-                let lists = exactly(&column, &DataType::LargeList(item.clone()))?;
+                let lists = recast(&column, &DataType::LargeList(item.clone()))?;
                 let lists: &LargeListArray = lists.as_list();
                 (lists.offsets().clone(), lists.nulls().cloned(), lists.values().clone())
             }
@@ -318,14 +318,6 @@ impl HeaderCells {
     }
 }
 
-/// Casts an array; a value that does not fit is an error, not a null.
-fn exactly(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    if array.data_type() == kind {
-        return Ok(array.clone());
-    }
-    cast_with_options(array, kind, &CastOptions { safe: false, ..CastOptions::default() })
-}
-
 /// Expands dictionaries and run-end encoded arrays. Text and bytes become views of 16 bytes per row that refer to the
 /// original values, because the expanded values may be larger than an array can be.
 fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
@@ -344,14 +336,14 @@ fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
             DataType::Int32 => write_out::<Int32Type>(array, &kind),
             _ => write_out::<Int64Type>(array, &kind),
         },
-        _ => exactly(array, &kind),
+        _ => recast(array, &kind),
     }
 }
 
 /// Expands a run-end encoded array to this type. The values are cast before they are expanded, not after.
 fn write_out<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
-    let Some(runs) = array.as_run_opt::<T>() else { return exactly(array, kind) };
-    let values = exactly(&unpack(runs.values())?, kind)?;
+    let Some(runs) = array.as_run_opt::<T>() else { return recast(array, kind) };
+    let values = recast(&unpack(runs.values())?, kind)?;
     let rows: UInt64Array = (0..runs.len()).map(|row| runs.get_physical_index(row) as u64).collect();
     take(&values, &rows, None)
 }
@@ -362,38 +354,35 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     match flat.data_type() {
         DataType::UInt64 => Ok(flat),
         DataType::Null => Ok(new_null_array(&DataType::Int64, flat.len())),
-        _ => exactly(&flat, &DataType::Int64),
+        _ => recast(&flat, &DataType::Int64),
     }
 }
 
-/// Converts a column of timestamps or dates to milliseconds since 1970.
-fn millis(column: &ArrayRef) -> Result<Int64Array, ArrowError> {
+/// Converts a column of timestamps or dates to milliseconds since 1970, and notes in the plan if digits are lost.
+fn millis(column: &ArrayRef, plan: &TablePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
-    let (numbers, (factor, divisor)) = match flat.data_type() {
-        DataType::Timestamp(unit, _) => (exactly(&flat, &DataType::Int64)?, scale(*unit)),
+    let per_second = match flat.data_type() {
+        DataType::Timestamp(unit, _) => per_second(*unit),
         DataType::Date32 => {
-            let days = flat.as_primitive::<Date32Type>();
-            let millis: Int64Array = days.unary(|days| i64::from(days) * MILLIS_OF_A_DAY);
-            return Ok(millis);
+            return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_OF_A_DAY));
         }
-        DataType::Date64 => (exactly(&flat, &DataType::Int64)?, (1, 1)),
-        DataType::Null => (new_null_array(&DataType::Int64, flat.len()), (1, 1)),
-        _ => (exactly(&flat, &DataType::Int64)?, (1, 1)),
+        _ => 1_000,
     };
+    let (numbers, divisor) = (recast(&flat, &DataType::Int64)?, per_second / 1_000);
     let numbers = numbers.as_primitive::<Int64Type>();
-    if (factor, divisor) == (1, 1) {
-        return Ok(numbers.clone());
+    match (divisor, &plan.only_timestamp) {
+        (1, _) => return Ok(numbers.clone()),
+        (0, _) => {
+            let overflow =
+                |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
+            return numbers.try_unary(|it| it.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(it))));
+        }
+        (_, Some((_, is_cut))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
+            *is_cut.get_or_init(|| ())
+        }
+        _ => {}
     }
-    let scaled = |number: Timestamp| {
-        let overflow = || {
-            ArrowError::ComputeError(format!(
-                "timestamp {number} is out of range: in milliseconds since \
-                                                            1970 it must fit into 64 bits"
-            ))
-        };
-        number.checked_mul(factor).map(|number| number.div_euclid(divisor)).ok_or_else(overflow)
-    };
-    numbers.try_unary(scaled)
+    Ok(numbers.unary(|number| number.div_euclid(divisor)))
 }
 
 /// Converts numbers to the format of Kafka's serializers.

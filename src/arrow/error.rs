@@ -104,6 +104,16 @@ pub enum ScanError {
     Arrow(#[from] ArrowError),
 }
 
+impl From<strandline_codecs::Error> for ScanError {
+    fn from(error: strandline_codecs::Error) -> ScanError {
+        match error {
+            strandline_codecs::Error::Invalid(sentence) => ScanError::Invalid(sentence),
+            strandline_codecs::Error::Registry(error) => error.into(),
+            strandline_codecs::Error::Arrow(error) => error.into(),
+        }
+    }
+}
+
 impl From<ScanError> for ArrowError {
     /// Returns the error for a reader behind Arrow's interface.
     fn from(error: ScanError) -> ArrowError {
@@ -134,4 +144,13 @@ pub enum SendError {
     /// The producer failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+}
+
+impl From<strandline_codecs::Error> for SendError {
+    fn from(error: strandline_codecs::Error) -> SendError {
+        match error {
+            strandline_codecs::Error::Registry(error) => error.into(),
+            error => SendError::Invalid(error.to_string()),
+        }
+    }
 }

@@ -1,14 +1,17 @@
-//! Infers the columns of a scan of JSON values, from a sample or from all records.
+//! Infers the columns of a scan of JSON values or of values with schemas, from a sample or from all records.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use arrow_array::Array;
 use arrow_array::cast::AsArray;
-use arrow_schema::{FieldRef, Schema};
+use arrow_schema::{DataType, FieldRef, Fields, Schema};
+use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_codecs::infer::{Look, PIECE, Sample, fitted, header};
+use strandline_columns::Inference;
 use strandline_common::ids::Offset;
 
 use super::ScanError;
-use super::json::Inference;
 use super::scan::{INFERRED_FROM, Scan, ScanOptions};
 use super::schema::{Binary, Column, Decoding, Inferred, OnError, Shape};
 use super::source::PartitionRange;
@@ -25,13 +28,13 @@ impl Scan {
     /// fields; and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json(&self, rows: usize) -> Result<Schema, ScanError> {
         let own = self.samples(rows as u64);
-        let schema = self.infer(&own, &[])?;
+        let schema = self.infer(&own, &[], if rows == usize::MAX { 0 } else { self.offsets() })?;
         if !schema.fields().is_empty() {
             return Ok(schema);
         }
         let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
         let all = Scan::new(self.source.clone(), options)?.samples(rows.min(INFERRED_FROM) as u64);
-        let schema = self.infer(&all, &[])?;
+        let schema = self.infer(&all, &[], 0)?;
         if schema.fields().is_empty() {
             own.iter().chain(&all).try_for_each(Scan::check_json)?;
         }
@@ -89,7 +92,7 @@ impl Scan {
                 let fields: Vec<FieldRef> = old.chain(new).cloned().collect();
                 Schema::new(fields)
             }
-            None => self.infer(std::slice::from_ref(self), &names)?,
+            None => self.infer(std::slice::from_ref(self), &names, 0)?,
         };
         self.with_shape(self.shape.widened(json))
     }
@@ -115,8 +118,9 @@ impl Scan {
         filled.iter().flat_map(of_range).collect()
     }
 
-    /// Infers the schema of the JSON values of these scans; fields with these names come first.
-    fn infer(&self, scans: &[Scan], names: &[&str]) -> Result<Schema, ScanError> {
+    /// Infers the schema of the JSON values of these scans; fields with these names come first. If the scans are a sample,
+    /// `rows` is the size of the whole table.
+    fn infer(&self, scans: &[Scan], names: &[&str], rows: u64) -> Result<Schema, ScanError> {
         let shape = Shape {
             columns: vec![(Column::Value.name().to_owned(), Column::Value)],
             json: None,
@@ -134,6 +138,74 @@ impl Scan {
                 batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
             }
         }
-        inference.finish().map_err(ScanError::Invalid)
+        Ok(inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?.0)
+    }
+
+    /// Returns the columns of values with schemas, from about `rows` records, or from all if it is `None`; for
+    /// [`Form::Key`], the column of the key. Without any record, the schema has the fields of the topic's other records,
+    /// or none.
+    ///
+    /// # Errors
+    /// [`ScanError::Registry`]; [`ScanError::Invalid`] if there are records, and none has a schema.
+    pub fn infer_schemas(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<Schema, ScanError> {
+        let form = schemas.form();
+        schemas.set_topic(self.topic());
+        let mut seen = Sample::new(schemas);
+        let (mut sample, mut size) = (Vec::new(), 0);
+        match rows {
+            None => self.look(form, &mut |data, header| seen.add(data, header))?,
+            Some(rows) => self.samples(rows as u64).iter().try_for_each(|scan| {
+                scan.look(form, &mut |data, header| {
+                    size += data.len();
+                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
+                    seen.add(data, header)
+                })
+            })?,
+        }
+        if !seen.has_schema(self.topic(), rows.is_none())? {
+            let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
+            let all = Scan::new(self.source.clone(), options)?.samples(INFERRED_FROM as u64);
+            all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
+        }
+        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |fields| {
+            fitted(schemas, fields, |look| match rows {
+                None => self.look(form, look),
+                Some(_) => Ok(sample.iter().try_for_each(|(data, header)| look(data, header.as_deref()))?),
+            })
+        })
+    }
+
+    /// Returns the type of the column of keys, from about `rows` records, or from all if it is `None`; null if no record
+    /// has a key.
+    ///
+    /// # Errors
+    /// The errors of [`Scan::infer_schemas`].
+    pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
+        let schema = self.infer_schemas(schemas, rows)?;
+        Ok(schema.fields().first().map_or(DataType::Null, |key| key.data_type().clone()))
+    }
+
+    /// Looks at the records of this scan.
+    pub(crate) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
+        let shown = if form == Form::Key { Column::Key } else { Column::Value };
+        let shape = Shape {
+            columns: [shown, Column::Headers].map(|column| (column.name().to_owned(), column)).into(),
+            json: None,
+            schemas: None,
+            key_schemas: None,
+            inferred: Inferred::No,
+            key: Decoding::Binary,
+            value: Decoding::Binary,
+            binary: Binary::View,
+            ..self.shape().clone()
+        };
+        let mut reader = self.with_shape(shape)?.reader();
+        while let Some(batch) = reader.next_batch()? {
+            let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
+            for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {
+                look(data.value(row), header(headers, row, form.header()))?;
+            }
+        }
+        Ok(())
     }
 }

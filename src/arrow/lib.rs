@@ -4,22 +4,20 @@
 //! | file | what is in it |
 //! |---|---|
 //! | [`schema`] | the columns of a scan and their types: [`Shape`] |
-//! | `modes` | the layout of bytes, and the origin of the types |
 //! | [`source`] | the sources of record batches: [`Source`], [`Cursor`], a log in this process ([`LogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`FetchSource`]) |
-//! | `rows`, `column`, `headers`, `json`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
-//! | `maps` | maps without duplicate keys |
+//! | `rows`, `column`, `headers`, `problems` | from chunks of batches to the columns of a `RecordBatch` |
 //! | [`scan`] | a bounded snapshot ([`Scan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `times` | the rows between two times, in a log that is not sorted by time ([`Times`]) |
-//! | `infer`, `untyped` | inferring the columns of JSON values, and values that the sample had no type for |
-//! | [`schema_values`] | the columns of values with a schema in a registry |
+//! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
+//! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
+//! | [`store`] | topics in an object store as sources |
 //! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`Follow`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`ScanParts`]) |
 //! | [`plan`] | the use of each table column in the records ([`TablePlan`]) |
-//! | `encode`, `objects`, [`encoders`], `scalars` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
+//! | `encode`, `objects` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
 //! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]) |
-//! | [`files`] | CSV and JSON lines as records |
 //! | [`error`] | the errors |
 //!
 //! A chunk of uncompressed record batches becomes one buffer of the arrays without a copy: the bytes of a mapped
@@ -33,20 +31,15 @@
 //! In the other direction, keys and values are borrowed from the columns until the producer has copied them into its
 //! batches. A `RecordBatch` is processed in slices, so that even a very large one needs little additional memory.
 //!
-//! This module depends neither on brokers nor on Python.
+//! The values themselves are converted by the crates `columns` and `codecs`.
 
 mod column;
 mod encode;
-pub mod encoders;
 mod error;
 mod fetch;
-pub mod files;
 pub mod follow;
 mod headers;
 mod infer;
-pub mod json;
-mod maps;
-mod modes;
 mod objects;
 mod parallel;
 mod parts;
@@ -54,13 +47,12 @@ pub mod plan;
 mod problems;
 mod reader;
 mod rows;
-mod scalars;
 pub mod scan;
 pub mod schema;
-pub mod schema_values;
 mod send;
 pub mod source;
 pub mod store;
+mod stored;
 mod times;
 mod untyped;
 
@@ -72,9 +64,10 @@ pub use plan::{TableOptions, TablePlan};
 pub use reader::{Progress, ScanReader};
 pub use scan::{Scan, ScanOptions};
 pub use schema::{Binary, Column, Decoding, Shape};
-pub use schema_values::catalog::{Form, ValueSchemas};
 pub use send::TableSender;
 pub use source::{Chunk, Cursor, LogSource, PartitionRange, Source};
+pub use stored::stored_schemas;
+pub use strandline_codecs::catalog::{Form, ValueSchemas};
 pub use times::Times;
 
 #[cfg(test)]

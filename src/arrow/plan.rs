@@ -14,8 +14,10 @@
 //! If no columns are named for the value, it has all the others, except the row numbers of pandas.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::OnceLock;
 
-use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
+use arrow_array::RecordBatch;
+use arrow_schema::{DataType, Field, FieldRef, Schema};
 use futures_util::future::BoxFuture;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryClient;
@@ -23,11 +25,12 @@ use strandline_registry::client::RegistryClient;
 use super::SendError;
 use super::objects::ObjectRecipe;
 use super::schema::Column;
-use super::schema_values::types::flat;
-use super::schema_values::write::AvroRecipe;
-use super::schema_values::write_protobuf::ProtobufRecipe;
-use super::schema_values::{WritesRows, write_json};
 use super::source::SharedSource;
+use super::stored::newest_messages;
+use strandline_codecs::json_schema::write as json_schema;
+use strandline_codecs::{AvroRecipe, ProtobufRecipe, WritesRows, given};
+use strandline_columns::types::flat;
+use strandline_json::write::Style;
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,6 +90,8 @@ pub struct TablePlan {
     pub(super) tombstones: Option<usize>,
     /// Whether each value begins with the id of its schema.
     pub(super) has_schema_id: bool,
+    /// The column of timestamps if its digits are nowhere else, and whether one of them was cut to milliseconds.
+    pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
 }
 
 /// How to create a key or a value.
@@ -196,14 +201,18 @@ impl TablePlan {
         });
         let (key, mut value) = (make("key", &options.key)?, make("value", &options.value)?);
         if let (Recipe::Object(object), true) = (&mut value, options.allow_nan) {
-            object.allow_nan();
+            object.format.options.allow_nan = true;
         }
+        let timestamp = timestamp.transpose()?;
+        let has_time = |recipe: &Recipe| matches!(recipe, Recipe::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
+        let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         Ok(TablePlan {
             key,
             value,
             tombstones: tombstones.transpose()?,
             partition,
-            timestamp: timestamp.transpose()?,
+            timestamp,
+            only_timestamp: only_timestamp.map(|name| (name, OnceLock::new())),
             headers: headers.transpose()?,
             has_schema_id: false,
         })
@@ -211,13 +220,14 @@ impl TablePlan {
 
     /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is made from
     /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
+    /// `first` has the first rows, which show the columns without values.
     ///
     /// # Errors
     /// [`SendError::Registry`], [`SendError::Invalid`] for a column that the format cannot have.
     pub fn with_schema<'a>(
         self,
         kind: SchemaType,
-        schema: &'a Schema,
+        (schema, first): (&'a Schema, Option<&'a RecordBatch>),
         registry: &'a RegistryClient,
         source: &'a SharedSource,
     ) -> BoxFuture<'a, Result<TablePlan, SendError>> {
@@ -229,11 +239,17 @@ impl TablePlan {
                 Recipe::Null | Recipe::Schema(_) => return Ok(self),
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
-            for at in 0..fields.len() {
-                let Some(name) = name_in_value(&fields[at], &fields) else { continue };
-                // Only JSON allows a point in a name, so there the schema decides.
-                if kind != SchemaType::Json || write_json::has_unprefixed(registry, topic, name).await? {
-                    fields[at] = fields[at].clone().with_name(name);
+            for (at, name) in names_in_value(&fields).into_iter().enumerate() {
+                // Only JSON allows a point in a name, and a schema that has such a property keeps it.
+                let is_renamed = name != *fields[at].name();
+                if is_renamed
+                    && !(kind == SchemaType::Json
+                        && json_schema::has_property(registry, topic, fields[at].name()).await?)
+                {
+                    fields[at].set_name(name);
+                }
+                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[at])) {
+                    fields[at] = given::with_first_cells(&fields[at], cells);
                 }
             }
             let columns: Vec<(usize, &Field)> = indexes.into_iter().zip(&fields).collect();
@@ -244,11 +260,12 @@ impl TablePlan {
                 SchemaType::Json => {
                     let json = json_recipe("value", &columns)?;
                     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-                    let framing = write_json::framing(registry, topic, &fields, alone).await?;
+                    let framing = json_schema::framing(registry, topic, &fields, alone).await?;
                     Recipe::Object(Box::new(json.with_schema(framing)))
                 }
                 SchemaType::Protobuf => {
-                    Recipe::Schema(Box::new(ProtobufRecipe::register(registry, source, &columns).await?))
+                    let newest = Box::pin(newest_messages(source.clone()));
+                    Recipe::Schema(Box::new(ProtobufRecipe::register(registry, (topic, newest), &columns).await?))
                 }
             };
             Ok(TablePlan { value, has_schema_id: true, ..self })
@@ -264,11 +281,15 @@ impl TablePlan {
     }
 }
 
-/// Returns the name of the field that a scan shows as this column, such as `timestamp` for `value.timestamp`, unless
-/// another column of the value has that name.
-fn name_in_value(column: &Field, all: &[Field]) -> Option<&'static str> {
-    let name = column.name().strip_prefix("value.").filter(|name| all.iter().all(|other| other.name() != name))?;
-    Column::ALL.into_iter().chain([Column::Error]).map(Column::name).find(|own| *own == name)
+/// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
+/// gets its name back, unless another column of the value has it.
+fn names_in_value(columns: &[Field]) -> Vec<String> {
+    let is_of_record = |name: &&str| Column::ALL.into_iter().chain([Column::Error]).any(|own| own.name() == *name);
+    let name = |column: &Field| {
+        let short = column.name().strip_prefix("value.").filter(is_of_record);
+        short.filter(|name| columns.iter().all(|other| other.name() != name)).unwrap_or(column.name()).to_owned()
+    };
+    columns.iter().map(name).collect()
 }
 
 /// Returns the recipe of a JSON object of the columns with these names.
@@ -280,11 +301,17 @@ fn object(columns: &Columns<'_>, what: &str, names: &[String]) -> Result<Recipe,
             return Err(SendError::Invalid(format!("{what} has column {name:?} twice: name it once")));
         }
     }
+    let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
+    if what == "value" {
+        names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
+    }
+    let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
     Ok(Recipe::Object(Box::new(json_recipe(what, &found)?)))
 }
 
 fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<ObjectRecipe, SendError> {
-    ObjectRecipe::new(columns).map_err(|(field, instead)| refused(what, field, instead))
+    let style = if what == "key" { Style::Arrow } else { Style::Value };
+    ObjectRecipe::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
 }
 
 /// The columns of a table, by name.
@@ -385,15 +412,5 @@ fn is_headers(kind: &DataType) -> bool {
             fields.len() == 2 && named("key") && named("value")
         }
         _ => false,
-    }
-}
-
-/// Returns the factor and the divisor that convert a unit of time to milliseconds.
-pub(super) fn scale(unit: TimeUnit) -> (i64, i64) {
-    match unit {
-        TimeUnit::Second => (1000, 1),
-        TimeUnit::Millisecond => (1, 1),
-        TimeUnit::Microsecond => (1, 1000),
-        TimeUnit::Nanosecond => (1, 1_000_000),
     }
 }

@@ -8,8 +8,8 @@ use arrow_array::{ArrayRef, StructArray};
 use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
-use super::json::Misfit;
 use super::schema::error_fields;
+use strandline_columns::Misfit;
 
 /// A cell that could not be decoded.
 pub(super) struct Problem {

@@ -15,13 +15,13 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::batches;
 
 use super::ScanError;
-use super::json::count;
 use super::parallel::{self, Room, Slice};
 use super::rows::{Finished, Rows};
 use super::scan::{BATCH_ROWS, Scan};
-use super::schema::{Binary, Shape};
+use super::schema::{Binary, OnError, Shape};
 use super::source::{Cursor, PartitionRange, SharedSource};
 use super::times::Times;
+use strandline_columns::count;
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
@@ -85,8 +85,6 @@ impl Scan {
     fn read_as(&self, schema: SchemaRef, shape: Shape) -> ScanReader {
         let of_keys = shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
         shape.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
-        let offsets: u64 = self.ranges.iter().map(|range| (range.end - range.start) as u64).sum();
-        let offsets = offsets.min(self.limit.unwrap_or(u64::MAX));
         ScanReader {
             is_parallel: shape.json.is_some() && self.limit.is_none(),
             own: shape.schema(),
@@ -106,8 +104,28 @@ impl Scan {
             failed: None,
             left_out: BTreeMap::new(),
             untyped: BTreeSet::new(),
-            progress: Arc::new(Progress { offsets, done: AtomicU64::new(0) }),
+            warnings: BTreeSet::new(),
+            has_misfits: false,
+            progress: Arc::new(Progress { offsets: self.offsets(), done: AtomicU64::new(0) }),
         }
+    }
+
+    /// Returns the number of its offsets, but no more than its limit.
+    pub(super) fn offsets(&self) -> u64 {
+        let offsets: u64 = self.ranges.iter().map(|range| (range.end - range.start) as u64).sum();
+        offsets.min(self.limit.unwrap_or(u64::MAX))
+    }
+
+    /// Returns about how many bytes of the log it has, by the size of its first record batches.
+    ///
+    /// # Errors
+    /// The errors of [`ScanReader::next_batch`].
+    pub fn estimated_size(&self) -> Result<u64, ScanError> {
+        let Some(Slice { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
+        let sizes =
+            batches(&bytes).flatten().map(|it| (it.size_in_bytes() as u64, it.last_offset() - it.base_offset() + 1));
+        let (size, offsets) = sizes.fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1));
+        Ok(size.saturating_mul(self.offsets()) / offsets.unsigned_abs().max(1))
     }
 
     /// Returns the number of rows from the headers of the record batches, without decompressing or decoding them. A scan
@@ -198,6 +216,8 @@ pub struct ScanReader {
     failed: Option<ScanError>,
     left_out: BTreeMap<String, u64>,
     untyped: BTreeSet<String>,
+    warnings: BTreeSet<String>,
+    has_misfits: bool,
     progress: Arc<Progress>,
 }
 
@@ -221,6 +241,16 @@ impl ScanReader {
     /// Returns the columns that [`Shape::untyped`] has found in the rows so far.
     pub fn untyped(&self) -> &BTreeSet<String> {
         &self.untyped
+    }
+
+    /// Returns the warnings about the values so far.
+    pub fn warnings(&self) -> &BTreeSet<String> {
+        &self.warnings
+    }
+
+    /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
+    pub fn has_lost_values(&self) -> bool {
+        self.has_misfits && self.shape.schemas.is_none() && self.shape.on_error == OnError::Null
     }
 
     /// Returns the next rows; `None` at the end. After an error there are no more.
@@ -270,11 +300,13 @@ impl ScanReader {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(Finished { batch, failed, misfits, left_out }) = next? else { return Ok(None) };
+        let Some(Finished { batch, failed, misfits, left_out, warnings }) = next? else { return Ok(None) };
         if self.may_outgrow && (misfits || !left_out.is_empty()) {
             return Err(ScanError::Outgrown);
         }
         left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
+        self.warnings.extend(warnings);
+        self.has_misfits |= misfits;
         self.untyped.extend(self.shape.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),

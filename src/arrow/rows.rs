@@ -19,15 +19,18 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 use super::ScanError;
 use super::column::ColumnBuilder;
 use super::headers::HeadersBuilder;
-use super::json::{JsonBuilder, Misfit, Reason};
 use super::problems::Problems;
 use super::schema::{Column, Inferred, OnError, Shape};
-use super::schema_values::{KEY, SchemaBuilder};
 use super::times::Times;
+use strandline_codecs::{KEY, SchemaBuilder};
+use strandline_columns::{JsonBuilder, Misfit, Reason};
 
 /// The largest decompressed size of one record batch, and about the size of one block of decompressed batches: views
 /// have 32-bit positions.
 const UNPACKED_LIMIT: usize = 1 << 30;
+
+/// Why a valid value may not fit its column, and what to do.
+const FROM_SAMPLE: &str = "its type was inferred from other records, so give a schema with a type for all values";
 
 /// Collects rows.
 pub(super) struct Rows<'a> {
@@ -68,6 +71,8 @@ pub(super) struct Finished {
     pub(super) misfits: bool,
     /// If all fields are wanted: the fields without a column, and the number of rows that have them.
     pub(super) left_out: BTreeMap<String, u64>,
+    /// The warnings about values that were read otherwise than they were probably meant.
+    pub(super) warnings: Vec<String>,
 }
 
 impl<'a> Rows<'a> {
@@ -79,7 +84,7 @@ impl<'a> Rows<'a> {
             (Some((shown, schema)), Some(schemas)) => {
                 (None, Some((shown, SchemaBuilder::new(schemas, schema, shape.inferred))))
             }
-            (wanted, _) => (wanted.map(|(shown, schema)| (shown, JsonBuilder::new(schema, shape.inferred))), None),
+            (wanted, _) => (wanted.map(|(shown, schema)| (shown, JsonBuilder::new(&schema, shape.inferred))), None),
         };
         let keys = shape.key_schemas.as_ref().filter(|_| has(Column::Key)).map(|(schemas, _)| {
             let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
@@ -302,14 +307,25 @@ impl<'a> Rows<'a> {
             }
         }
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
-        let (mut misfits, mut left_out) = (false, BTreeMap::new());
+        let (mut misfits, mut left_out, mut warnings) = (false, BTreeMap::new(), Vec::new());
         if let Some((shown, json)) = self.json.take() {
             let decoded = json.finish()?;
+            warnings = decoded.warnings;
             for bad in decoded.bad {
                 match bad.reason {
                     Reason::Value(reason) => problems.note(bad.row, "value", "json", bad.bytes, reason),
-                    Reason::Field(misfit) => {
-                        misfits |= self.shape.inferred != Inferred::No && !misfit.is_unreadable;
+                    Reason::Field(mut misfit) => {
+                        if self.shape.inferred != Inferred::No && !misfit.is_unreadable {
+                            misfits = true;
+                            match self.shape.on_error {
+                                OnError::Raise => misfit.problem = format!("{}: {FROM_SAMPLE}", misfit.problem),
+                                OnError::Null => {
+                                    warnings
+                                        .push(format!("values of {} are read as null: {FROM_SAMPLE}", misfit.field));
+                                }
+                                OnError::Column => {}
+                            }
+                        }
                         problems.note_field(bad.row, bad.bytes, misfit);
                     }
                 }
@@ -372,7 +388,7 @@ impl<'a> Rows<'a> {
             Some((row, error)) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        Ok(Finished { batch, failed, misfits, left_out })
+        Ok(Finished { batch, failed, misfits, left_out, warnings })
     }
 
     fn partitions(&self) -> Int32Array {

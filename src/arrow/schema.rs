@@ -18,11 +18,11 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 
 use super::ScanError;
-use super::json::settled;
-pub use super::modes::{Binary, Inferred};
-use super::schema_values::catalog::ValueSchemas;
-use super::schema_values::json_marks;
-use super::schema_values::types::laid_out;
+use strandline_codecs::catalog::ValueSchemas;
+use strandline_codecs::json_schema::marks;
+use strandline_columns::settled;
+use strandline_columns::types::laid_out;
+pub use strandline_columns::{Binary, Inferred};
 
 /// The content of a column of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -336,7 +336,7 @@ impl Shape {
             }
         }
         match self.json_wanted(false).filter(|_| self.schemas.is_none()) {
-            Some((_, fields)) => super::json::check(&fields).map_err(ScanError::Invalid),
+            Some((_, fields)) => strandline_columns::check(&fields).map_err(ScanError::Invalid),
             None => Ok(()),
         }
     }
@@ -360,7 +360,7 @@ impl Shape {
             } else {
                 None
             };
-            let metadata = of_value.map(|field| json_marks::metadata(field)).unwrap_or_default();
+            let metadata = of_value.map(|field| marks::metadata(field)).unwrap_or_default();
             Field::new(name, data_type, nullable).with_metadata(metadata)
         });
         Arc::new(Schema::new(fields.collect::<Fields>()))

@@ -84,9 +84,16 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         self.oldest
     }
 
-    /// Returns a warning if a row so far may be meant otherwise than it was written.
-    pub fn warning(&self) -> Option<String> {
-        if let Recipe::Object(value) = &self.plan.value { value.warning.get().cloned() } else { None }
+    /// Returns the warnings about rows so far that were written otherwise than they may be meant.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_value = if let Recipe::Object(value) = &self.plan.value { value.warning.get().cloned() } else { None };
+        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
+            format!(
+                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp cuts off: name the \
+                 column in value too, or round it"
+            )
+        });
+        of_value.into_iter().chain(of_time).collect()
     }
 
     /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned

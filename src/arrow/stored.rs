@@ -1,37 +1,70 @@
-//! Reads the schemas of a registry from its topic.
+//! Reads what codecs need from topics: the schemas of a registry, and the Protobuf messages that a topic has.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
+use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_protocol::ErrorCode;
+use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{Image, Record};
 
-use super::catalog::{Form, ValueSchemas};
-use crate::ScanError;
 use crate::scan::{Scan, ScanOptions};
 use crate::schema::{Column, Shape};
-use crate::source::SharedSource;
+use crate::source::{PartitionRange, SharedSource};
+use crate::{ScanError, SendError};
 
-impl ValueSchemas {
-    /// Creates it for the schemas in `_schemas`, the topic of a registry.
-    ///
-    /// # Errors
-    /// The errors of a scan.
-    pub fn of_topic(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-        let columns = [Column::Key, Column::Value].map(|column| (column.name().to_owned(), column)).into();
-        let shape = Shape { columns, ..Shape::default() };
-        let mut image = Image::default();
-        let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
-        while let Some(batch) = reader.next_batch()? {
-            let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
-            for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
-                let value = values.is_valid(row).then(|| values.value(row));
-                // A damaged record is that of one schema, which is then missing.
-                if let Ok(Some(record)) = Record::decode(keys.value(row), value) {
-                    image.replay(record);
-                }
+/// How many records at the end of a partition are looked at, and in how many partitions with records.
+const NEWEST: i64 = 20;
+const PARTITIONS: usize = 8;
+
+/// Returns the schemas in `_schemas`, the topic of a registry.
+///
+/// # Errors
+/// The errors of a scan.
+pub fn stored_schemas(source: SharedSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
+    let columns = [Column::Key, Column::Value].map(|column| (column.name().to_owned(), column)).into();
+    let shape = Shape { columns, ..Shape::default() };
+    let mut image = Image::default();
+    let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
+    while let Some(batch) = reader.next_batch()? {
+        let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
+        for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
+            let value = values.is_valid(row).then(|| values.value(row));
+            // A damaged record is that of one schema, which is then missing.
+            if let Ok(Some(record)) = Record::decode(keys.value(row), value) {
+                image.replay(record);
             }
         }
-        Ok(ValueSchemas::of_image(image, form))
     }
+    Ok(ValueSchemas::of_image(image, form))
+}
+
+/// Returns the result of [`newest_indexes`]; nothing if the client may not read the topic.
+pub(crate) async fn newest_messages(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, SendError> {
+    let read = tokio::task::spawn_blocking(move || newest_indexes(source)).await;
+    match read.map_err(|_| SendError::Invalid("the thread that read the topic failed".to_owned()))? {
+        Err(ScanError::Client(error)) => match error.code() {
+            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(HashSet::new()),
+            _ => Err(error.into()),
+        },
+        // The records may have been deleted meanwhile, or be damaged.
+        found => Ok(found.unwrap_or_default()),
+    }
+}
+
+/// Returns the schemas of the newest records, each with the indexes of its message.
+fn newest_indexes(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
+    let scan = Scan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
+    let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
+    let ends: Vec<_> = filled.map(|range| PartitionRange { start: range.end - NEWEST, ..*range }).collect();
+    let mut found = HashSet::new();
+    scan.within(&ends).look(Form::Value, &mut |data, header| {
+        if let Ok((key, framed)) = framing::split(data, header) {
+            found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
+        }
+        Ok(())
+    })?;
+    Ok(found)
 }

@@ -329,7 +329,8 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     assert_eq!(types(&sampled), "n: Int64, late: Utf8, inner: Struct()");
     let mut reader = sampled.reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 200);
-    let expected = "the record at offset 200 of t-0 has n = 1.5, which is not int64";
+    let expected = "the record at offset 200 of t-0 has n = 1.5, which is not int64: its type was inferred from other records, so \
+         give a schema with a type for all values";
     assert_eq!(reader.next_batch().unwrap_err().to_string(), expected);
     assert_eq!(reader.left_out(), &BTreeMap::from([("inner.x".to_owned(), 1), ("offset".to_owned(), 1)]));
     assert!(matches!(sampled.reader_of_all().next_batch(), Err(ScanError::Outgrown)));

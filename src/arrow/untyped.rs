@@ -18,7 +18,7 @@ impl Shape {
 }
 
 fn has_untyped(inferred: &DataType, array: &dyn Array) -> bool {
-    let is_json = |text: &str| serde_json::from_str::<serde_json::Value>(text).is_ok();
+    let is_json = |text: &str| strandline_json::raw::is_json(text.as_bytes());
     match inferred {
         DataType::Null => array.as_string_opt::<i32>().is_some_and(|texts| texts.iter().flatten().any(is_json)),
         DataType::List(item) => array.as_list_opt::<i32>().is_some_and(|it| has_untyped(item.data_type(), it.values())),

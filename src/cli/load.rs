@@ -12,13 +12,13 @@ use arrow_cast::cast;
 use arrow_ipc::reader::{FileReader, StreamReader};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
-use strandline_arrow::files::csv::Decimal;
-use strandline_arrow::files::{self, Csv, CsvOptions, Lines, Source, Utf8, text};
 use strandline_arrow::plan::Made;
 use strandline_arrow::{TableOptions, TablePlan, TableSender};
 use strandline_client::Connector;
 use strandline_client::producer::{Bulk, Producer};
 use strandline_config::Scope;
+use strandline_files::csv::Decimal;
+use strandline_files::{self as files, Csv, CsvOptions, Lines, Source, Utf8, text};
 
 use super::Failure;
 use super::connect::{self, Connect};

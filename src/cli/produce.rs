@@ -16,10 +16,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use strandline_arrow::files::text::without_mark;
 use strandline_client::Connector;
 use strandline_client::producer::{Delivery, NotSent, Producer, Record};
 use strandline_config::Scope;
+use strandline_files::text::without_mark;
 use strandline_record::Header;
 use tokio::sync::mpsc;
 

@@ -11,16 +11,16 @@ use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{Array, ArrayRef, ListArray, RecordBatch, StringArray, StructArray};
 use arrow_cast::cast;
 use arrow_ipc::writer::StreamWriter;
-use arrow_json::WriterBuilder;
-use arrow_json::writer::LineDelimited;
-use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{ArrowError, DataType, Field, Fields, SchemaRef, TimeUnit};
 use serde_json::{Map, Value};
 
 use super::Failure;
 use super::output::Output;
 use super::scan::Format;
 use super::table::Table;
+use strandline_columns::encoder::Objects;
 use strandline_common::datetime;
+use strandline_json::write::Style;
 
 /// The largest number of characters in a table's cell.
 const CELL: usize = 60;
@@ -114,12 +114,14 @@ impl RowWriter {
 fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let columns: Vec<ArrayRef> = batch.columns().iter().map(readable).collect::<Result<_, _>>()?;
     let fields = batch.schema().fields().iter().zip(&columns).map(retyped).collect::<Fields>();
-    let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?;
-    let builder = WriterBuilder::new().with_explicit_nulls(true);
-    let mut writer = builder.build::<_, LineDelimited>(Vec::new());
-    writer.write(&batch)?;
-    writer.finish()?;
-    Ok(writer.into_inner())
+    let objects = Objects::new(&fields, &columns, Style::Arrow.into());
+    let (objects, mut lines) =
+        (objects.ok_or_else(|| ArrowError::JsonError("it lacks the type of a column".into()))?, Vec::new());
+    for row in 0..batch.num_rows() {
+        objects.write(row, &mut lines).map_err(ArrowError::JsonError)?;
+        lines.push(b'\n');
+    }
+    Ok(lines)
 }
 
 fn parsed(lines: &[u8]) -> impl Iterator<Item = serde_json::Result<Map<String, Value>>> {

@@ -13,11 +13,11 @@ use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
 use strandline_arrow::scan::{BATCH_ROWS, Position};
 use strandline_arrow::schema::{Inferred, OnError};
-use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_arrow::source::SharedSource;
 use strandline_arrow::store::StoreSource;
 use strandline_arrow::{Binary, Decoding, FetchSource, Form, LogSource, Scan, ScanOptions, Shape, ValueSchemas};
 use strandline_client::Connector;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
@@ -295,7 +295,7 @@ struct Schemas {
 /// Returns the schemas in a data dir.
 fn in_dir(dir: &ReadOnlyDir, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
     match LogSource::in_dir(dir, SCHEMAS_TOPIC)? {
-        Some((source, _)) => Ok(ValueSchemas::of_topic(Arc::new(source), form)?),
+        Some((source, _)) => Ok(strandline_arrow::stored_schemas(Arc::new(source), form)?),
         None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());

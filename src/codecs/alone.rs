@@ -11,17 +11,18 @@ use arrow_select::filter::filter;
 use strandline_registry::Parsed;
 use strandline_registry::framing::{self, Framed, SchemaKey};
 
-use super::budget::OVERFLOW;
-use super::catalog::{Form, ValueSchemas};
-use super::cells::Cells;
-use super::connect::Changes;
-use super::decoded::NO_MESSAGE;
-use super::logical::Logical;
-use super::plan::{AsJson, Read};
-use super::types::{MAX_DIGITS, per_second, widened, wider, with_children};
-use super::{SchemaBuilder, columns, infer, new_cells};
-use crate::ScanError;
-use crate::modes::Inferred;
+use crate::Error;
+use crate::budget::OVERFLOW;
+use crate::builder::new_cells;
+use crate::catalog::{Form, ValueSchemas};
+use crate::cells::Cells;
+use crate::debezium::connect::Changes;
+use crate::decoded::NO_MESSAGE;
+use crate::logical::Logical;
+use crate::plan::{AsJson, Read};
+use crate::{SchemaBuilder, columns, infer};
+use strandline_columns::Inferred;
+use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_children};
 
 /// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
 /// JSON.
@@ -56,7 +57,7 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
 
 /// Returns the type that a scan has for whole values of a JSON Schema; null for another language.
 pub fn json_type(schema: &Parsed) -> DataType {
-    if let Parsed::Json(schema) = schema { super::json::column_type(schema) } else { DataType::Null }
+    if let Parsed::Json(schema) = schema { crate::json_schema::column_type(schema) } else { DataType::Null }
 }
 
 /// Returns a date or a timestamp as text if it is outside the years 1 to 9999, which Python's types have.
@@ -91,7 +92,7 @@ pub fn by_schema<'a>(
     (values, headers): (&'a BinaryArray, &'a ListArray),
     depth: usize,
     lists: usize,
-) -> Result<Vec<Group<'a>>, ScanError> {
+) -> Result<Vec<Group<'a>>, Error> {
     let (mut groups, mut nulls) = (Vec::new(), Vec::new());
     let mut by_key: BTreeMap<SchemaKey, Vec<(u32, Framed<'a>)>> = BTreeMap::new();
     let header = |row: u32| infer::header(headers, row as usize, Form::Value.header());
@@ -125,7 +126,7 @@ pub fn by_schema<'a>(
         for (indexes, rows) in by_message {
             let fields = columns::columns(&schema, indexes, Form::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
-            let row = if let Parsed::Json(_) = *schema { super::json::without_exact(&row) } else { row };
+            let row = if let Parsed::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, lists, true) else { continue };
             if let Some(mut how) = AsJson::of(&schema, Form::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut how {

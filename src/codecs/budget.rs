@@ -3,23 +3,23 @@
 
 use std::cell::Cell;
 
-use super::decoded::Decoded;
+use crate::decoded::Decoded;
 
 /// The bytes that each value may become, those for each of its own bytes, and the most.
 const BASE: usize = 4 << 20;
 const PER_BYTE: usize = 256;
 const MOST: usize = 256 << 20;
 /// What a field or an item counts for that may take no bytes at all.
-pub(super) const STEP: usize = 16;
+pub(crate) const STEP: usize = 16;
 
 /// The reason for a value that needs a wider type than its column has.
-pub(super) const OVERFLOW: &str = "a number or a time is too large or too fine for the type of its column, or a text is \
+pub(crate) const OVERFLOW: &str = "a number or a time is too large or too fine for the type of its column, or a text is \
                                    among bytes. The type was inferred from other records: to_pyarrow, to_polars and \
                                    to_pandas choose a wider one";
 
 /// The costs of the value that is being read.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     left: Cell<usize>,
     /// The bytes that were added to columns besides one cell of each.
     grown: Cell<usize>,
@@ -29,7 +29,7 @@ pub(super) struct Budget {
 impl Budget {
     /// Returns the budget of a value with these bytes.
     #[inline]
-    pub(super) fn of(data: &[u8]) -> Budget {
+    pub(crate) fn of(data: &[u8]) -> Budget {
         let left =
             data.len().saturating_mul(PER_BYTE).saturating_add(BASE).min(MOST.max(data.len().saturating_mul(16)));
         Budget { left: Cell::new(left), grown: Cell::new(0), overflowed: Cell::new(false) }
@@ -37,7 +37,7 @@ impl Budget {
 
     /// Counts work that takes no memory.
     #[inline]
-    pub(super) fn work(&self, bytes: usize) -> Decoded {
+    pub(crate) fn work(&self, bytes: usize) -> Decoded {
         let left = self.left.get().checked_sub(bytes);
         self.left.set(left.ok_or("it would become more than 4 MiB and 256 times its size, or more than 256 MiB")?);
         Ok(())
@@ -45,14 +45,14 @@ impl Budget {
 
     /// Counts bytes that are about to be added to a column.
     #[inline]
-    pub(super) fn grow(&self, bytes: usize) -> Decoded {
+    pub(crate) fn grow(&self, bytes: usize) -> Decoded {
         self.work(bytes)?;
         self.grown.set(self.grown.get() + bytes);
         Ok(())
     }
 
     /// Notes that a column has overflowed. Reading goes on, so that all such columns are found at once.
-    pub(super) fn overflow(&self) {
+    pub(crate) fn overflow(&self) {
         self.overflowed.set(true);
     }
 
@@ -61,7 +61,7 @@ impl Budget {
     /// # Errors
     /// [`OVERFLOW`]
     #[inline]
-    pub(super) fn end(&self) -> Decoded<usize> {
+    pub(crate) fn end(&self) -> Decoded<usize> {
         if self.overflowed.get() { Err(OVERFLOW) } else { Ok(self.grown.get()) }
     }
 }

@@ -1,62 +1,7 @@
-//! Values and keys with a schema in a registry as columns: Avro, Protobuf and JSON Schema.
-//!
-//! | file | what is in it |
-//! |---|---|
-//! | [`catalog`] | the schemas, which are requested when the first value with one is read |
-//! | `stored` | the schemas in the topic of a registry |
-//! | `columns`, `infer` | the columns of one schema, and of a topic: those of all its schemas |
-//! | `decoded` | what all decoders share |
-//! | `types`, `logical` | the type of a column whose schemas differ; dates, times and decimals |
-//! | `avro_types`, `protobuf_types`, `json` | from a schema to columns |
-//! | `plan`, `avro_plan`, `protobuf_plan` | how the values of a schema become these columns |
-//! | `avro`, `protobuf`, `protobuf_fields`, `budget` | from values to cells, and what a value may cost |
-//! | `json_values`, `json_bytes`, `json_marks` | strings and values of any type under a JSON Schema |
-//! | `json_text`, `avro_json`, `protobuf_json`, `texts` | values as JSON |
-//! | `debezium`, `connect` | changes of a database: the row, the operation and the time |
-//! | `cells` | the columns while they grow |
-//! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
-//! | `write`, `write_avro`, `write_protobuf`, `write_json` and others | rows as values with a schema |
+//! Decodes the values of a record batch, which may have several schemas, to columns.
 //!
 //! Each schema is compiled once a record batch, for the columns that are wanted. Then a value is read from its bytes
 //! into the cells, without anything in between. A value that is damaged becomes null in all columns, and is reported.
-
-pub mod alone;
-mod avro;
-mod avro_json;
-mod avro_plan;
-mod avro_types;
-mod budget;
-pub mod catalog;
-mod cells;
-mod columns;
-mod connect;
-mod debezium;
-mod decoded;
-mod infer;
-mod json;
-mod json_bytes;
-pub(super) mod json_marks;
-mod json_text;
-mod json_values;
-mod logical;
-mod plan;
-mod protobuf;
-mod protobuf_fields;
-mod protobuf_json;
-mod protobuf_plan;
-mod protobuf_types;
-mod stored;
-mod texts;
-pub(super) mod types;
-pub(super) mod write;
-mod write_avro;
-mod write_cells;
-pub(super) mod write_json;
-pub(super) mod write_json_scanned;
-pub(super) mod write_protobuf;
-mod write_protobuf_message;
-mod write_protobuf_schema;
-mod write_schema;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -66,80 +11,52 @@ use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
 use arrow_select::concat::concat;
 
-pub use self::alone::single;
-pub(super) use self::decoded::KEY;
-pub use self::json_text::json_text;
-use strandline_client::ClientError;
 use strandline_record::Headers;
 use strandline_registry::Parsed;
-use strandline_registry::client::{Registered, RegistryClient};
+use strandline_registry::client::Registered;
 use strandline_registry::framing::{self, Framed, SchemaKey};
 
-use self::catalog::{Form, ValueSchemas};
-use self::cells::Cells;
-use self::connect::Changes;
-use self::debezium::Own;
-use self::json_bytes::ByteColumns;
-use self::plan::{AsJson, Read};
-use self::types::Path;
-use super::json::{JsonBuilder, Misfit, Reason, count, is_integer, is_number};
-use super::modes::Inferred;
-use super::{ScanError, SendError};
+use crate::catalog::{Form, ValueSchemas};
+use crate::cells::Cells;
+use crate::debezium::Own;
+use crate::debezium::connect::Changes;
+use crate::json_schema::bytes::ByteColumns;
+use crate::plan::{AsJson, Read};
+use crate::{Error, columns, json_schema};
+use strandline_columns::Inferred;
+use strandline_columns::types::{self, Path};
+use strandline_columns::{JsonBuilder, Misfit, Reason, count};
+use strandline_json::number::{Parts, is_number};
 
 /// How many bytes the cells of one record batch may take besides the bytes of the values.
 const MAX_GROWN: usize = 1 << 30;
 
-/// How rows become values with a schema.
-pub(super) trait WritesRows: std::fmt::Debug + Send + Sync {
-    /// The indexes of the columns in the table.
-    fn columns(&self) -> &[usize];
-
-    /// The types to which the columns are cast.
-    fn kinds(&self) -> &[DataType];
-
-    /// Writes the value of a row from columns that were cast. Returns `false` if the record has no value.
-    ///
-    /// # Errors
-    /// Why it cannot be written.
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, ClientError>;
-}
-
-/// Whether a cell was written; otherwise the reason why not.
-type Written = Result<(), String>;
-
-/// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the
-/// latest one.
-fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), SendError> {
-    match registry.settings().registers {
-        true => Ok(()),
-        false => Err(SendError::Invalid(format!(
-            "the columns do not fit the schema of subject {subject}, and auto.register.schemas is false: {misfit}"
-        ))),
-    }
-}
-
 /// A value that could not be decoded.
-pub(super) struct BadValue {
-    pub(super) row: usize,
-    pub(super) bytes: Vec<u8>,
-    pub(super) reason: String,
+pub struct BadValue {
+    /// Its index.
+    pub row: usize,
+    /// The whole value.
+    pub bytes: Vec<u8>,
+    /// What is wrong.
+    pub reason: String,
 }
 
 /// The decoded columns.
-pub(super) struct Finished {
-    pub(super) columns: Vec<ArrayRef>,
+pub struct Finished {
+    /// The columns.
+    pub columns: Vec<ArrayRef>,
     /// In the order of their rows.
-    pub(super) bad: Vec<BadValue>,
+    pub bad: Vec<BadValue>,
     /// The fields without a column, with the number of records that have them.
-    pub(super) left_out: BTreeMap<String, u64>,
+    pub left_out: BTreeMap<String, u64>,
     /// Whether a schema has a type that its column cannot take.
-    pub(super) outgrown: bool,
+    pub outgrown: bool,
     /// The columns that have a value which their type cannot hold.
-    overflows: HashSet<Path>,
+    pub(crate) overflows: HashSet<Path>,
 }
 
 /// Collects the values of a record batch.
-pub(super) struct SchemaBuilder {
+pub struct SchemaBuilder {
     schemas: Arc<ValueSchemas>,
     wanted: SchemaRef,
     inferred: Inferred,
@@ -164,7 +81,7 @@ pub(super) struct SchemaBuilder {
     left_out: BTreeMap<String, u64>,
     outgrown: bool,
     /// The error that ends the scan: the registry does not answer.
-    failed: Option<ScanError>,
+    failed: Option<Error>,
 }
 
 /// The rows that are being collected. JSON is collected apart from the rest.
@@ -189,7 +106,7 @@ struct Plan {
 
 impl SchemaBuilder {
     /// Creates a builder of the columns in `wanted`.
-    pub(super) fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: Inferred) -> SchemaBuilder {
+    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: Inferred) -> SchemaBuilder {
         let cells = new_cells(wanted.fields());
         SchemaBuilder {
             width: cells.iter().map(Cells::width).sum(),
@@ -216,13 +133,13 @@ impl SchemaBuilder {
     }
 
     /// Returns about how many bytes the values have.
-    pub(super) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.size.max(self.grown)
     }
 
     /// Adds the value of a record.
     #[inline]
-    pub(super) fn push(&mut self, value: Option<&[u8]>, headers: Headers<'_>) {
+    pub fn push(&mut self, value: Option<&[u8]>, headers: Headers<'_>) {
         let name = self.schemas.form().header();
         let header = match headers.len() {
             0 => None,
@@ -233,11 +150,11 @@ impl SchemaBuilder {
 
     /// Adds a value, with the header that may have the id of its schema.
     #[inline]
-    fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
+    pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
         self.grown += self.width;
         if self.grown > MAX_GROWN {
             let sentence = "the columns of one record batch would take more than 1 GiB: select fewer of them";
-            self.failed.get_or_insert_with(|| ScanError::Invalid(sentence.to_owned()));
+            self.failed.get_or_insert_with(|| Error::Invalid(sentence.to_owned()));
             return;
         }
         let Some(value) = value else { return self.push_null() };
@@ -403,10 +320,7 @@ impl SchemaBuilder {
                     let kind = types::of_json(field.data_type());
                     field.as_ref().clone().with_data_type(kind)
                 });
-                Part::Json(Box::new(JsonBuilder::exact(
-                    Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-                    self.inferred,
-                )))
+                Part::Json(Box::new(JsonBuilder::exact(&Schema::new(fields.collect::<Vec<_>>()), self.inferred)))
             }
             false => Part::Cells(new_cells(self.wanted.fields())),
         };
@@ -474,13 +388,13 @@ impl SchemaBuilder {
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == Form::Debezium => true,
-            DataType::Int64 => is_integer(value),
+            DataType::Int64 => Parts::of(value.as_bytes()).is_some_and(|number| number.is_integer()),
             DataType::Struct(_) => self.plans.iter().any(|plan| {
                 matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
             }),
             DataType::Float64 => is_number(value.as_bytes()),
             // These types are no conditions of the schema.
-            kind => json::without_exact(&kind) != kind && !matches!(kind, DataType::List(_)),
+            kind => json_schema::without_exact(&kind) != kind && !matches!(kind, DataType::List(_)),
         };
         is_valid.then_some(path)
     }
@@ -489,7 +403,7 @@ impl SchemaBuilder {
     ///
     /// # Errors
     /// The registry does not answer.
-    pub(super) fn finish(mut self) -> Result<Finished, ScanError> {
+    pub fn finish(mut self) -> Result<Finished, Error> {
         if let Some(failed) = self.failed.take() {
             return Err(failed);
         }
@@ -514,9 +428,6 @@ impl SchemaBuilder {
     }
 }
 
-fn new_cells(fields: &Fields) -> Vec<Cells> {
+pub(crate) fn new_cells(fields: &Fields) -> Vec<Cells> {
     fields.iter().map(|field| Cells::new(field.data_type())).collect()
 }
-
-#[cfg(test)]
-mod tests;

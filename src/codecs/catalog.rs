@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use strandline_client::consumer::FetchedBatch;
 use strandline_record::RecordView;
 use strandline_registry::client::{Registered, RegistryClient, RegistryError};
 use strandline_registry::framing::{self, SchemaKey};
@@ -36,7 +35,7 @@ impl Form {
     }
 
     /// Returns the subject of a topic's schema, as most serializers name it.
-    pub(super) fn subject(self, topic: &str) -> String {
+    pub(crate) fn subject(self, topic: &str) -> String {
         match self {
             Form::Value | Form::Debezium => format!("{topic}-value"),
             Form::Key => format!("{topic}-key"),
@@ -86,7 +85,7 @@ impl ValueSchemas {
     }
 
     /// Creates it for the content of a registry.
-    pub(super) fn of_image(image: Image, form: Form) -> Arc<ValueSchemas> {
+    pub fn of_image(image: Image, form: Form) -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Topic(Box::new(image)), form)
     }
 
@@ -105,7 +104,7 @@ impl ValueSchemas {
     }
 
     /// Returns whether there is no registry.
-    pub(super) fn is_nowhere(&self) -> bool {
+    pub(crate) fn is_nowhere(&self) -> bool {
         matches!(self.catalog, Catalog::Nowhere)
     }
 
@@ -115,7 +114,7 @@ impl ValueSchemas {
 
     /// Returns a schema. If it is not known yet, this blocks until the registry has answered, so it must not be called on
     /// the runtime's own threads.
-    pub(super) fn get(&self, key: &SchemaKey) -> Result<Registered, RegistryError> {
+    pub(crate) fn get(&self, key: &SchemaKey) -> Result<Registered, RegistryError> {
         if let Some(error) = self.missing.lock().get(key) {
             return Err(error.clone());
         }
@@ -139,7 +138,7 @@ impl ValueSchemas {
     }
 
     /// Returns the latest version of a subject; blocks as [`ValueSchemas::get`] does.
-    pub(super) fn latest(&self, subject: &str) -> Result<Option<Registered>, RegistryError> {
+    pub(crate) fn latest(&self, subject: &str) -> Result<Option<Registered>, RegistryError> {
         match &self.catalog {
             Catalog::Registry(client, runtime) => {
                 let (client, subject) = (client.clone(), subject.to_owned());
@@ -163,11 +162,10 @@ impl ValueSchemas {
     ///
     /// # Errors
     /// The registry does not answer. An id that it does not have is no error yet.
-    pub(crate) async fn load(&self, batches: &[FetchedBatch]) -> Result<(), RegistryError> {
+    pub async fn load<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> Result<(), RegistryError> {
         let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
-        batches.iter().take(1).for_each(|batch| self.set_topic(&batch.partition().topic));
         let (mut last, subject) = (None, self.subject());
-        for record in batches.iter().flat_map(FetchedBatch::records) {
+        for record in records {
             let Some((data, header)) = self.data(&record) else { continue };
             let Ok((key, _)) = framing::split(data, header) else { continue };
             if last.replace(key) == Some(key)

@@ -6,25 +6,23 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow_array::types::{
-    ArrowPrimitiveType, Date32Type, Decimal128Type, Decimal256Type, DurationMicrosecondType, DurationNanosecondType,
-    Float32Type, Float64Type, Int32Type, Int64Type, Time32MillisecondType, Time64MicrosecondType, Time64NanosecondType,
-    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, UInt32Type, UInt64Type,
-};
+use arrow_array::types::Int32Type;
 use arrow_array::{
     ArrayRef, BinaryArray, BinaryViewArray, BooleanArray, DictionaryArray, FixedSizeBinaryArray, LargeBinaryArray,
     LargeStringArray, ListArray, MapArray, NullArray, PrimitiveArray, StringArray, StringViewArray, StructArray,
+    make_array,
 };
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer, i256};
-use arrow_schema::{ArrowError, DataType, FieldRef, Fields, TimeUnit};
+use arrow_data::ArrayData;
+use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
 
-use super::types::Path;
-use crate::maps::with_unique_keys;
+use strandline_columns::types::Path;
+use strandline_columns::with_unique_keys;
 
 /// A column that grows.
-pub(super) struct Cells {
+pub(crate) struct Cells {
     kind: DataType,
-    pub(super) store: Store,
+    pub(crate) store: Store,
     valid: NullBufferBuilder,
     len: usize,
     /// How many bytes a null cell takes.
@@ -32,11 +30,11 @@ pub(super) struct Cells {
     /// Whether a value was too large or too fine for the type.
     overflowed: bool,
     /// The fields of the schema that was compiled last which this struct lacks.
-    pub(super) lacks: Vec<String>,
+    pub(crate) lacks: Vec<String>,
 }
 
 /// The values of a column; null cells have any value.
-pub(super) enum Store {
+pub(crate) enum Store {
     Null,
     Bool(BooleanBufferBuilder),
     I32(Vec<i32>),
@@ -58,21 +56,21 @@ pub(super) enum Store {
 
 /// Bytes one after the other, with the end of each cell.
 #[derive(Default)]
-pub(super) struct Run {
-    pub(super) bytes: Vec<u8>,
+pub(crate) struct Run {
+    pub(crate) bytes: Vec<u8>,
     ends: Vec<i32>,
 }
 
 /// The texts of a dictionary.
 #[derive(Default)]
-pub(super) struct Symbols {
+pub(crate) struct Symbols {
     texts: Vec<String>,
     keys: HashMap<String, i32>,
 }
 
 impl Symbols {
     /// Returns the key of a text, which is added if it is new.
-    pub(super) fn key(&mut self, text: &str) -> i32 {
+    pub(crate) fn key(&mut self, text: &str) -> i32 {
         if let Some(key) = self.keys.get(text) {
             return *key;
         }
@@ -97,7 +95,7 @@ impl Run {
 
 impl Cells {
     /// Creates an empty column of a type that decoders produce.
-    pub(super) fn new(kind: &DataType) -> Cells {
+    pub(crate) fn new(kind: &DataType) -> Cells {
         let store = match kind {
             DataType::Boolean => Store::Bool(BooleanBufferBuilder::new(0)),
             DataType::Int32 | DataType::Date32 | DataType::Time32(_) => Store::I32(Vec::new()),
@@ -137,13 +135,13 @@ impl Cells {
     }
 
     /// Returns how many bytes a cell takes at least.
-    pub(super) fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.width
     }
 
     /// Adds a null cell for a value that the type cannot hold, and notes that the column needs a wider one.
     #[cold]
-    pub(super) fn overflow(&mut self) {
+    pub(crate) fn overflow(&mut self) {
         self.overflowed = true;
         self.push_null();
     }
@@ -158,7 +156,7 @@ impl Cells {
     }
 
     /// Adds the paths of the columns that have overflowed; `path` leads to this one.
-    pub(super) fn overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
+    pub(crate) fn overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
         if self.overflowed {
             found.insert(path.clone());
         }
@@ -170,7 +168,7 @@ impl Cells {
     }
 
     /// Takes the names of the fields that the structs in this column lack; `name` is its own.
-    pub(super) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
+    pub(crate) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
         found.extend(self.lacks.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
         for (index, child) in self.children().into_iter().enumerate().filter(|(_, child)| child.kind.is_nested()) {
@@ -182,25 +180,25 @@ impl Cells {
     }
 
     /// Returns the number of cells.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns the type.
-    pub(super) fn kind(&self) -> &DataType {
+    pub(crate) fn kind(&self) -> &DataType {
         &self.kind
     }
 
     /// Completes a cell whose value was added to the store.
     #[inline]
-    pub(super) fn done(&mut self) {
+    pub(crate) fn done(&mut self) {
         self.len += 1;
         self.valid.append_non_null();
     }
 
     /// Completes a cell of text or bytes that were added to its run.
     #[inline]
-    pub(super) fn done_run(&mut self) {
+    pub(crate) fn done_run(&mut self) {
         if let Store::Text(run) | Store::Binary(run) = &mut self.store {
             run.end();
         }
@@ -208,7 +206,7 @@ impl Cells {
     }
 
     /// Adds a cell of text or bytes.
-    pub(super) fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
         match &mut self.store {
             Store::Text(_) if std::str::from_utf8(bytes).is_err() => return Err("a text is not UTF-8"),
             Store::Text(run) | Store::Binary(run) => run.bytes.extend_from_slice(bytes),
@@ -219,7 +217,7 @@ impl Cells {
     }
 
     /// Completes a list or map whose items were added.
-    pub(super) fn done_list(&mut self) {
+    pub(crate) fn done_list(&mut self) {
         match &mut self.store {
             Store::List(ends, items) => ends.push(i32::try_from(items.len).unwrap_or(i32::MAX)),
             Store::Map(ends, keys, _) => ends.push(i32::try_from(keys.len).unwrap_or(i32::MAX)),
@@ -229,7 +227,7 @@ impl Cells {
     }
 
     /// Adds a null cell.
-    pub(super) fn push_null(&mut self) {
+    pub(crate) fn push_null(&mut self) {
         match &mut self.store {
             Store::Null => {}
             Store::Bool(values) => values.append(false),
@@ -253,7 +251,7 @@ impl Cells {
     }
 
     /// Cuts the column off after `len` cells; an unfinished cell goes too.
-    pub(super) fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         match &mut self.store {
             Store::Null => {}
             Store::Bool(values) => values.truncate(len),
@@ -287,54 +285,21 @@ impl Cells {
     }
 
     /// Returns the column as an array.
-    pub(super) fn finish(mut self) -> Result<ArrayRef, ArrowError> {
+    pub(crate) fn finish(mut self) -> Result<ArrayRef, ArrowError> {
         let nulls = self.valid.finish();
-        macro_rules! numbers {
-            ($kind:ty, $values:expr) => {
-                Arc::new(PrimitiveArray::<$kind>::new(ScalarBuffer::from($values), nulls))
-            };
-        }
+        let data = || ArrayData::builder(self.kind.clone()).len(self.len).nulls(nulls.clone());
+        let numbers = |values: Buffer| data().add_buffer(values).build().map(make_array);
         Ok(match self.store {
             Store::Null => Arc::new(NullArray::new(self.len)),
             Store::Bool(mut values) => Arc::new(BooleanArray::new(values.finish(), nulls)),
-            Store::I32(values) => match self.kind {
-                DataType::Date32 => numbers!(Date32Type, values),
-                DataType::Time32(_) => numbers!(Time32MillisecondType, values),
-                _ => numbers!(Int32Type, values),
-            },
-            Store::I64(values) => match &self.kind {
-                DataType::Time64(TimeUnit::Nanosecond) => numbers!(Time64NanosecondType, values),
-                DataType::Duration(TimeUnit::Microsecond) => numbers!(DurationMicrosecondType, values),
-                DataType::Time64(_) => numbers!(Time64MicrosecondType, values),
-                DataType::Duration(_) => numbers!(DurationNanosecondType, values),
-                DataType::Timestamp(unit, zone) => {
-                    fn times<T: ArrowPrimitiveType<Native = i64> + arrow_array::types::ArrowTimestampType>(
-                        values: Vec<i64>,
-                        nulls: Option<arrow_buffer::NullBuffer>,
-                        zone: Option<Arc<str>>,
-                    ) -> ArrayRef {
-                        Arc::new(PrimitiveArray::<T>::new(ScalarBuffer::from(values), nulls).with_timezone_opt(zone))
-                    }
-                    match unit {
-                        TimeUnit::Microsecond => times::<TimestampMicrosecondType>(values, nulls, zone.clone()),
-                        TimeUnit::Nanosecond => times::<TimestampNanosecondType>(values, nulls, zone.clone()),
-                        _ => times::<TimestampMillisecondType>(values, nulls, zone.clone()),
-                    }
-                }
-                _ => numbers!(Int64Type, values),
-            },
-            Store::U32(values) => numbers!(UInt32Type, values),
-            Store::U64(values) => numbers!(UInt64Type, values),
-            Store::F32(values) => numbers!(Float32Type, values),
-            Store::F64(values) => numbers!(Float64Type, values),
-            Store::I128(values) => {
-                let array = PrimitiveArray::<Decimal128Type>::new(ScalarBuffer::from(values), nulls);
-                Arc::new(array.with_data_type(self.kind))
-            }
-            Store::I256(values) => {
-                let array = PrimitiveArray::<Decimal256Type>::new(ScalarBuffer::from(values), nulls);
-                Arc::new(array.with_data_type(self.kind))
-            }
+            Store::I32(values) => numbers(Buffer::from_vec(values))?,
+            Store::I64(values) => numbers(Buffer::from_vec(values))?,
+            Store::U32(values) => numbers(Buffer::from_vec(values))?,
+            Store::U64(values) => numbers(Buffer::from_vec(values))?,
+            Store::F32(values) => numbers(Buffer::from_vec(values))?,
+            Store::F64(values) => numbers(Buffer::from_vec(values))?,
+            Store::I128(values) => numbers(Buffer::from_vec(values))?,
+            Store::I256(values) => numbers(Buffer::from_vec(values))?,
             Store::Text(run) => text(run, nulls, &self.kind)?,
             Store::Binary(run) => binary(run, nulls, &self.kind)?,
             Store::Fixed(width, bytes) => {

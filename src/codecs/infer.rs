@@ -14,21 +14,20 @@ use strandline_registry::Parsed;
 use strandline_registry::avro::AvroSchema;
 use strandline_registry::framing::{self, SchemaKey};
 
-use super::catalog::{Form, ValueSchemas};
-use super::columns::{avro_columns, columns};
-use super::connect::Changes;
-use super::decoded::{KEY, VALUE};
-use super::json_marks::Marks;
-use super::plan::AsJson;
-use super::types::{join_fields, joined_fields, retyped, widened, wider, with_children};
-use super::{SchemaBuilder, debezium, json};
-use crate::ScanError;
-use crate::json::Inference;
-use crate::scan::{INFERRED_FROM, Scan, ScanOptions};
-use crate::schema::{Binary, Column, Decoding, Inferred, Shape};
+use crate::Error;
+use crate::catalog::{Form, ValueSchemas};
+use crate::columns::{avro_columns, columns};
+use crate::debezium::connect::Changes;
+use crate::decoded::{KEY, VALUE};
+use crate::json_schema::marks::Marks;
+use crate::plan::AsJson;
+use crate::{SchemaBuilder, debezium, json_schema};
+use strandline_columns::types::{join_fields, joined_fields, retyped, widened, wider, with_children};
+use strandline_columns::{Inference, Inferred};
+use strandline_registry::client::Registered;
 
 /// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
-const PIECE: usize = 32 << 20;
+pub const PIECE: usize = 32 << 20;
 
 /// A schema of the sample, and how its values become JSON if they do.
 type Found = (Arc<Parsed>, Option<AsJson>);
@@ -37,8 +36,9 @@ type Found = (Arc<Parsed>, Option<AsJson>);
 type SeenSchema = (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>);
 
 /// What a sample of records has.
-struct Seen<'a> {
+pub struct Sample<'a> {
     schemas: &'a ValueSchemas,
+    latest: Option<Registered>,
     /// The schemas that the registry has, with the indexes of Protobuf messages.
     found: BTreeMap<SchemaKey, SeenSchema>,
     /// The fields of values in JSON.
@@ -51,8 +51,18 @@ struct Seen<'a> {
     other: Option<String>,
 }
 
-impl Seen<'_> {
-    fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), ScanError> {
+impl<'a> Sample<'a> {
+    /// Creates an empty sample.
+    pub fn new(schemas: &'a ValueSchemas) -> Sample<'a> {
+        let (found, objects, changes, marks) = Default::default();
+        Sample { schemas, latest: None, found, objects, changes, marks, declared: None, other: None }
+    }
+
+    /// Adds the value of a record, with the header that may have the id of its schema.
+    ///
+    /// # Errors
+    /// The registry does not answer.
+    pub fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), Error> {
         let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
         let object = match framing::split(data, header) {
             Err(_) if form == Form::Debezium => {
@@ -139,14 +149,17 @@ fn without_bytes(kind: &DataType) -> DataType {
 }
 
 /// Gets the value of a record, and the header that may have the id of its schema.
-pub(super) type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), ScanError>;
+pub type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
 /// Returns the same columns with types that hold all values that `each` passes on.
-fn fitted(
+///
+/// # Errors
+/// The registry does not answer; the errors of `each`.
+pub fn fitted<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
-    each: impl Fn(Look<'_>) -> Result<(), ScanError>,
-) -> Result<Fields, ScanError> {
+    each: impl Fn(Look<'_>) -> Result<(), E>,
+) -> Result<Fields, E> {
     loop {
         let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
         let (mut builder, mut overflows) = (new(), HashSet::new());
@@ -165,107 +178,59 @@ fn fitted(
     }
 }
 
-impl Scan {
-    /// Returns the columns of values with schemas, from about `rows` records, or from all if it is `None`; for
-    /// [`Form::Key`], the column of the key. Without any record, the schema has the fields of the topic's other records,
-    /// or none.
+impl Sample<'_> {
+    /// Looks up the latest version of a topic's subject, which has the columns of a topic without records. Returns whether
+    /// a schema is known; with `counts_changes`, also one beside the payload of a change.
     ///
     /// # Errors
-    /// [`ScanError::Registry`]; [`ScanError::Invalid`] if there are records, and none has a schema.
-    pub fn infer_schemas(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<Schema, ScanError> {
-        let form = schemas.form();
-        schemas.set_topic(self.topic());
-        let (objects, changes) = (Inference::new(std::iter::empty()), Changes::default());
-        let (found, marks) = (BTreeMap::new(), Marks::default());
-        let mut seen = Seen { schemas, found, objects, changes, marks, declared: None, other: None };
-        let (mut sample, mut size) = (Vec::new(), 0);
-        match rows {
-            None => self.look(form, &mut |data, header| seen.add(data, header))?,
-            Some(rows) => self.samples(rows as u64).iter().try_for_each(|scan| {
-                scan.look(form, &mut |data, header| {
-                    size += data.len();
-                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
-                    seen.add(data, header)
-                })
-            })?,
-        }
-        // The subject has the columns of a topic without records.
-        let latest = schemas.latest(&form.subject(self.topic()))?;
-        if latest.is_none() && seen.found.is_empty() && (rows.is_some() || seen.declared.is_none()) {
-            let options = ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() };
-            let all = Scan::new(self.source.clone(), options)?.samples(INFERRED_FROM as u64);
-            all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
-        }
-        let declared = seen.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
+    /// The registry does not answer.
+    pub fn has_schema(&mut self, topic: &str, counts_changes: bool) -> Result<bool, Error> {
+        self.latest = self.schemas.latest(&self.schemas.form().subject(topic))?;
+        Ok(self.latest.is_some() || !self.found.is_empty() || counts_changes && self.declared.is_some())
+    }
+
+    /// Returns the columns for a table of this many rows. `fit` widens their types for values that need it.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there are records, and none has a schema; the errors of `fit`.
+    pub fn finish<E: From<Error>>(
+        mut self,
+        (topic, rows): (&str, u64),
+        fit: impl FnOnce(Fields) -> Result<Fields, E>,
+    ) -> Result<Schema, E> {
+        let (schemas, form, latest) = (self.schemas, self.schemas.form(), self.latest.take());
+        let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
         // Among changes in JSON, a value that begins with 0 is only a damaged record.
-        if let Some(key) = seen.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
-            schemas.get(key)?;
+        if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
+            schemas.get(key).map_err(Error::from)?;
         }
-        seen.marks.untyped = seen.objects.others_as_text(&declared.clone().unwrap_or_default());
-        let observed = seen.objects.finish().map_err(ScanError::Invalid)?.fields;
-        let fields = match declared.map(|declared| json::with_observed(&declared, &observed)) {
+        let observed;
+        (observed, self.marks.untyped) =
+            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
+        let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
             Some(row) if form == Form::Debezium => debezium::with_own(&row),
             fields => fields.unwrap_or_default(),
         };
-        if let Some(reason) = seen.other.filter(|_| fields.is_empty()) {
-            let (topic, what) = (self.topic(), if form == Form::Key { KEY } else { VALUE });
-            return Err(ScanError::Invalid(format!(
+        if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
+            let what = if form == Form::Key { KEY } else { VALUE };
+            return Err(Error::Invalid(format!(
                 "no {what} of topic {topic} has a schema that gives columns: {reason}"
-            )));
+            ))
+            .into());
         }
-        let fields = fitted(schemas, fields, |look| match rows {
-            None => self.look(form, look),
-            Some(_) => sample.iter().try_for_each(|(data, header)| look(data, header.as_deref())),
-        })?;
-        let all = seen
-            .found
-            .values()
-            .filter_map(|(schema, _)| schema.as_deref())
-            .chain(latest.as_ref().map(|it| &*it.parsed));
+        let fields = fit(fields)?;
+        let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
+        let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
         let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
         Ok(Schema::new(match of_json.filter(|_| form == Form::Value) {
-            Some(of_json) => seen.marks.put(&fields, &of_json),
+            Some(of_json) => self.marks.put(&fields, &of_json),
             None => fields,
         }))
-    }
-
-    /// Returns the type of the column of keys, from about `rows` records, or from all if it is `None`; null if no record
-    /// has a key.
-    ///
-    /// # Errors
-    /// The errors of [`Scan::infer_schemas`].
-    pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
-        let schema = self.infer_schemas(schemas, rows)?;
-        Ok(schema.fields().first().map_or(DataType::Null, |key| key.data_type().clone()))
-    }
-
-    /// Looks at the records of this scan.
-    pub(super) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
-        let shown = if form == Form::Key { Column::Key } else { Column::Value };
-        let shape = Shape {
-            columns: [shown, Column::Headers].map(|column| (column.name().to_owned(), column)).into(),
-            json: None,
-            schemas: None,
-            key_schemas: None,
-            inferred: Inferred::No,
-            key: Decoding::Binary,
-            value: Decoding::Binary,
-            binary: Binary::View,
-            ..self.shape().clone()
-        };
-        let mut reader = self.with_shape(shape)?.reader();
-        while let Some(batch) = reader.next_batch()? {
-            let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
-            for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {
-                look(data.value(row), header(headers, row, form.header()))?;
-            }
-        }
-        Ok(())
     }
 }
 
 /// Returns the header that has the id of a schema.
-pub(super) fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a [u8]> {
+pub fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a [u8]> {
     if headers.value_length(row) == 0 {
         return None;
     }

@@ -4,8 +4,8 @@ use strandline_registry::Parsed;
 use strandline_registry::avro::Kind;
 use strandline_registry::framing::{self, Framed};
 
-use super::decoded::NO_MESSAGE;
-use super::{avro, protobuf, texts};
+use crate::decoded::NO_MESSAGE;
+use crate::{avro, protobuf, texts};
 
 /// Returns a value as JSON.
 ///

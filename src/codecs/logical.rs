@@ -3,13 +3,13 @@
 use arrow_schema::{DataType, TimeUnit};
 use strandline_registry::avro::{Kind, Type};
 
-use super::decoded::Decoded;
-use super::texts::{moment, nanos, time_of_day};
-use super::types::MAX_DIGITS;
+use crate::decoded::Decoded;
+use crate::texts::{moment, nanos, time_of_day};
+use strandline_columns::types::MAX_DIGITS;
 
 /// A logical type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Logical {
+pub(crate) enum Logical {
     Date,
     Time(TimeUnit),
     /// With whether it is in UTC; otherwise it has no zone.
@@ -24,7 +24,7 @@ pub(super) enum Logical {
 
 impl Logical {
     /// Returns the logical type of an Avro type. One that does not fit its type has no effect, as Avro specifies.
-    pub(super) fn of_avro(known: &Type) -> Option<Logical> {
+    pub(crate) fn of_avro(known: &Type) -> Option<Logical> {
         use TimeUnit::{Microsecond, Millisecond, Nanosecond};
         if known.properties.is_empty() {
             return None;
@@ -58,7 +58,7 @@ impl Logical {
     }
 
     /// Returns the date or time with this name in Kafka Connect.
-    pub(super) fn of_connect(name: &str) -> Option<Logical> {
+    pub(crate) fn of_connect(name: &str) -> Option<Logical> {
         use TimeUnit::{Microsecond, Millisecond, Nanosecond};
         Some(match name {
             "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date" => Logical::Date,
@@ -74,7 +74,7 @@ impl Logical {
     }
 
     /// Returns the type of its column. polars and DuckDB have no decimals of more than 38 digits.
-    pub(super) fn column(self) -> DataType {
+    pub(crate) fn column(self) -> DataType {
         match self {
             Logical::Date => DataType::Date32,
             Logical::Time(TimeUnit::Millisecond) => DataType::Time32(TimeUnit::Millisecond),
@@ -89,7 +89,7 @@ impl Logical {
     }
 
     /// Returns a date or a time as text.
-    pub(super) fn shown(self, number: i64) -> Decoded<String> {
+    pub(crate) fn shown(self, number: i64) -> Decoded<String> {
         match self {
             Logical::Date => {
                 let moment = moment(nanos(number, TimeUnit::Second) * 86_400)?;

@@ -7,30 +7,30 @@ use strandline_registry::Parsed;
 use strandline_registry::framing::{self, Framed};
 use strandline_registry::protobuf::wire::Value;
 
-use super::avro_plan::{self, Targets, Top, Whole};
-use super::catalog::Form;
-use super::cells::Cells;
 use super::columns;
-use super::connect::{Changes, Connect};
-use super::decoded::{Decoded, KEY, NO_MESSAGE, VALUE};
-use super::json_text::json_text;
-use super::json_values::Preparer;
-use super::{avro, debezium, json, protobuf, protobuf_plan};
+use crate::avro::plan::{Targets, Top, Whole};
+use crate::catalog::Form;
+use crate::cells::Cells;
+use crate::debezium::connect::{Changes, Connect};
+use crate::decoded::{Decoded, KEY, NO_MESSAGE, VALUE};
+use crate::json_schema::values::Preparer;
+use crate::json_text::json_text;
+use crate::{avro, debezium, json_schema, protobuf};
 
 const OTHER_TYPE: &str = "its schema has another type than the others";
 
 /// A schema that is compiled for columns.
-pub(super) enum Read {
+pub(crate) enum Read {
     Avro(Whole),
     Change(debezium::Plan),
-    Message(protobuf_plan::Plan),
+    Message(protobuf::plan::Plan),
     /// The whole message in the first column.
-    SingleMessage(protobuf_plan::Read),
+    SingleMessage(protobuf::plan::Read),
     Json(AsJson),
 }
 
 /// How a value becomes an object for the decoder of JSON.
-pub(super) enum AsJson {
+pub(crate) enum AsJson {
     /// It has a JSON Schema.
     Value(Preparer),
     /// It is a change in JSON, with rows of this type.
@@ -41,12 +41,12 @@ pub(super) enum AsJson {
 
 impl AsJson {
     /// Returns how the values of a schema become objects; `None` if they are read into cells.
-    pub(super) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
+    pub(crate) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
         match (schema, form) {
             (Parsed::Json(schema), Form::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
             (Parsed::Json(schema), Form::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
             (Parsed::Json(schema), _) => {
-                Some(AsJson::Value(Preparer::new(schema, json::is_single(schema).then_some(VALUE))))
+                Some(AsJson::Value(Preparer::new(schema, json_schema::is_single(schema).then_some(VALUE))))
             }
             (_, Form::Debezium) => {
                 let fields = columns::columns(schema, indexes, Form::Value)?;
@@ -58,7 +58,7 @@ impl AsJson {
     }
 
     /// Returns the object of a value; `None` for a tombstone.
-    pub(super) fn object<'a>(
+    pub(crate) fn object<'a>(
         &self,
         schema: &Parsed,
         framed: Framed<'a>,
@@ -78,7 +78,7 @@ impl AsJson {
 
 impl Read {
     /// Compiles a schema for these columns. The fields of the value that have none are added to `lacks`.
-    pub(super) fn compile(
+    pub(crate) fn compile(
         schema: &Parsed,
         form: Form,
         indexes: &[u8],
@@ -97,9 +97,9 @@ impl Read {
             (Parsed::Avro(schema), Form::Debezium) => {
                 debezium::Plan::avro(schema, columns, cells, lacks).map(Read::Change)
             }
-            (Parsed::Avro(schema), Form::Value) => avro_plan::whole(schema, columns, cells, lacks).map(Read::Avro),
+            (Parsed::Avro(schema), Form::Value) => avro::plan::whole(schema, columns, cells, lacks).map(Read::Avro),
             (Parsed::Avro(schema), Form::Key) => {
-                let read = avro_plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
+                let read = avro::plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
                 Ok(Read::Avro(Whole::One(Top::Column(0, read))))
             }
             (Parsed::Protobuf(schema), _) => {
@@ -109,10 +109,10 @@ impl Read {
                         debezium::Plan::protobuf(schema, &name, message, columns, cells, lacks).map(Read::Change)
                     }
                     Form::Value => {
-                        protobuf_plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
+                        protobuf::plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
                             .map(Read::Message)
                     }
-                    Form::Key => protobuf_plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
+                    Form::Key => protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
                         .map(Read::SingleMessage),
                 }
             }
@@ -122,7 +122,7 @@ impl Read {
 
     /// Reads a value into the next row of the columns. Returns by how many bytes it has grown them besides that row.
     #[inline]
-    pub(super) fn decode(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+    pub(crate) fn decode(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         match (schema, self) {
             (Parsed::Avro(schema), Read::Avro(whole)) => {
                 let mut input = avro::Input::new(schema, data);

@@ -2,9 +2,12 @@
 
 use std::fmt::Write as _;
 
+use arrow_array::Array;
 use proptest::prelude::*;
-use strandline_registry::SchemaType;
+use strandline_registry::framing::{self, Framed};
+use strandline_registry::{Parsed, SchemaType};
 
+use super::catalog::Form;
 use super::*;
 
 fn parsed(kind: SchemaType, text: &str) -> Parsed {

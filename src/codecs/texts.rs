@@ -3,23 +3,22 @@
 use arrow_schema::TimeUnit;
 use strandline_common::datetime;
 
-use super::decoded::Decoded;
-use super::types::per_second;
+use crate::decoded::Decoded;
+use strandline_columns::types::per_second;
 
 /// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
 const MAX_DECIMAL: usize = 1024;
 
 /// Writes a text, with quotes unless it is the whole value.
-pub(super) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
+pub(crate) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
     if depth == 0 {
         return out.extend_from_slice(text.as_bytes());
     }
-    // Writing to a Vec cannot fail.
-    let _ = serde_json::to_writer(out, text);
+    strandline_json::write::text(text, out);
 }
 
 /// Writes a floating point number. One that is not finite is a text, as in Protobuf's JSON.
-pub(super) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mut Vec<u8>, depth: usize) {
+pub(crate) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mut Vec<u8>, depth: usize) {
     match number.into() {
         // Writing to a Vec cannot fail.
         double if double.is_finite() => drop(serde_json::to_writer(out, &number)),
@@ -29,13 +28,13 @@ pub(super) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mu
 }
 
 /// Returns bytes as hexadecimal digits, as in the JSON of all tables.
-pub(super) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
 /// Returns a decimal from its unscaled number, which is big-endian in two's complement.
-pub(super) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
+pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     if bytes.len() > MAX_DECIMAL || scale.unsigned_abs() > MAX_DECIMAL as u64 {
         return Err("a decimal has more than 1024 bytes, or a scale above 1024");
     }
@@ -60,14 +59,14 @@ pub(super) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
 }
 
 /// Returns the digits after the point for this part of a second: three, six or nine, as many as it needs.
-pub(super) fn fraction(nanos: u64) -> String {
+pub(crate) fn fraction(nanos: u64) -> String {
     let digits = format!("{nanos:09}");
     let needed = digits.trim_end_matches('0').len().max(1).next_multiple_of(3);
     digits[..needed].to_owned()
 }
 
 /// Returns a time in UTC without a zone, from its nanoseconds since 1970.
-pub(super) fn moment(nanos: i128) -> Decoded<String> {
+pub(crate) fn moment(nanos: i128) -> Decoded<String> {
     let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is too far away")?;
     // The calendar repeats every 400 years, and `show` ends at the year 260,000.
     const CYCLE: i64 = 146_097 * 86_400_000;
@@ -79,14 +78,14 @@ pub(super) fn moment(nanos: i128) -> Decoded<String> {
 }
 
 /// Returns a time of day. MySQL's may be negative, or longer than a day.
-pub(super) fn time_of_day(nanos: i128) -> String {
+pub(crate) fn time_of_day(nanos: i128) -> String {
     let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs() / 1_000_000_000);
     let fraction = fraction((nanos.unsigned_abs() % 1_000_000_000) as u64);
     format!("{sign}{:02}:{:02}:{:02}.{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
 /// Returns a number of a unit in nanoseconds.
-pub(super) fn nanos(number: i64, unit: TimeUnit) -> i128 {
+pub(crate) fn nanos(number: i64, unit: TimeUnit) -> i128 {
     i128::from(number) * i128::from(1_000_000_000 / per_second(unit))
 }
 

@@ -7,30 +7,22 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Decimal256Type, Float64Type, Int32Type, Int64Type, UInt64Type};
-use arrow_array::{Array, ArrayRef};
+use arrow_array::{Array, ArrayRef, LargeStringArray, make_array};
 use arrow_buffer::i256;
-use arrow_schema::{DataType, Field, FieldRef};
+use arrow_cast::{CastOptions, cast_with_options};
+use arrow_schema::{ArrowError, DataType, Field};
+use strandline_columns::encoder::{Encoder, UUID};
+use strandline_columns::types::{flat, item_of, pair_of, retyped, with_children};
+use strandline_json::raw;
+use strandline_json::write::Style;
 
-use super::types::{flat, with_children};
+use crate::given::{children, has_union};
 
-/// Returns the field of the items, if a type is a list.
-pub(super) fn item_of(kind: &DataType) -> Option<&FieldRef> {
-    use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
-    match kind {
-        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => Some(item),
-        _ => None,
-    }
-}
-
-/// Returns the types of the keys and the values, if a type is a map.
-pub(super) fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
-    let DataType::Map(entry, _) = kind else { return None };
-    let DataType::Struct(pair) = entry.data_type() else { return None };
-    Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
-}
+pub(crate) const NOT_NULL: &str = "a cell is null, and its field cannot be";
+pub(crate) const OTHER_KIND: &str = "its value is of another kind than its field";
 
 /// Returns the type to which a column is cast. Dates and times become their numbers.
-pub(super) fn widest(kind: &DataType) -> DataType {
+pub(crate) fn widest(kind: &DataType) -> DataType {
     use DataType::*;
     let kind = flat(kind);
     match kind {
@@ -40,6 +32,9 @@ pub(super) fn widest(kind: &DataType) -> DataType {
         Decimal32(precision, scale) | Decimal64(precision, scale) => Decimal128(precision, scale),
         Binary | BinaryView | FixedSizeBinary(_) => LargeBinary,
         Utf8 | Utf8View => LargeUtf8,
+        Union(fields, mode) => {
+            Union(fields.iter().map(|(id, it)| (id, retyped(it, widest(it.data_type())))).collect(), mode)
+        }
         _ if kind.is_integer() => Int64,
         _ if kind.is_floating() => Float64,
         _ => match item_of(&kind) {
@@ -49,15 +44,128 @@ pub(super) fn widest(kind: &DataType) -> DataType {
     }
 }
 
+/// Casts a column, also the children of its unions. A value that does not fit is an error, not a null.
+///
+/// # Errors
+/// A value does not fit, or the types have no cast.
+pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+    if column.data_type() == kind {
+        return Ok(column.clone());
+    }
+    if !has_union(kind) {
+        return cast_with_options(column, kind, &CastOptions { safe: false, ..CastOptions::default() });
+    }
+    let data = column.to_data();
+    let parts = data.child_data().iter().zip(children(kind));
+    let parts = parts.map(|(part, field)| Ok(recast(&make_array(part.clone()), field.data_type())?.to_data()));
+    let parts = parts.collect::<Result<_, ArrowError>>()?;
+    data.into_builder().data_type(kind.clone()).child_data(parts).build().map(make_array)
+}
+
+/// A column, and a row of it.
+pub(crate) type At<'a> = (&'a ArrayRef, usize);
+
+/// Returns the type id of a union's cell, and that cell in its child.
+pub(crate) fn child_of(column: &ArrayRef, row: usize) -> (i8, At<'_>) {
+    let (union, id) = (column.as_union(), column.as_union().type_id(row));
+    (id, (union.child(id), union.value_offset(row)))
+}
+
+/// Returns a cell in the column of its own type.
+#[inline]
+pub(crate) fn resolved((mut column, mut row): At<'_>) -> At<'_> {
+    while matches!(column.data_type(), DataType::Union(..)) {
+        (column, row) = child_of(column, row).1;
+    }
+    (column, row)
+}
+
 /// Returns whether a cell is null, also in a column of the type null.
 #[inline]
-pub(super) fn is_null(column: &ArrayRef, row: usize) -> bool {
-    column.is_null(row) || column.data_type().is_null()
+pub(crate) fn is_null(column: &ArrayRef, row: usize) -> bool {
+    match column.data_type() {
+        DataType::Null => true,
+        DataType::Union(..) => {
+            let (column, row) = resolved((column, row));
+            is_null(column, row)
+        }
+        _ => column.is_null(row),
+    }
+}
+
+/// Returns a column with one cell as text: a string as it is, and any other value as JSON. `own` is the type of the cell
+/// before its cast.
+pub(crate) fn as_text((column, row): At<'_>, own: &DataType) -> Result<ArrayRef, String> {
+    let (cell, mut json) = (recast(&column.slice(row, 1), own).map_err(|error| error.to_string())?, Vec::new());
+    let field = Field::new("", own.clone(), true).with_metadata([("ARROW:extension:name", UUID)]);
+    Encoder::new(&field, &cell, Style::Value.into()).ok_or(OTHER_KIND)?.write(0, &mut json)?;
+    let text = raw::string(&json).or_else(|| (json != b"null").then(|| String::from_utf8_lossy(&json)));
+    Ok(Arc::new(LargeStringArray::from(vec![text.as_deref()])))
+}
+
+/// How a column has the entries of maps.
+#[derive(Debug)]
+pub(crate) enum Entries {
+    Map,
+    /// The fields of a struct, with a column of their names.
+    Struct(ArrayRef),
+    /// Lists of structs with `key` and `value`, as polars has maps.
+    Structs,
+    /// Lists of pairs, as pandas has maps.
+    Pairs,
+}
+
+impl Entries {
+    /// Returns how a column has them, and the types of their values: one for each field of a struct, and otherwise one.
+    pub(crate) fn of(kind: &DataType) -> Option<(Entries, Vec<DataType>)> {
+        let (entries, value) = match (kind, item_of(kind).map(|item| item.data_type())) {
+            (DataType::Struct(fields), _) => {
+                let names = LargeStringArray::from_iter_values(fields.iter().map(|field| field.name()));
+                return Some((
+                    Entries::Struct(Arc::new(names)),
+                    fields.iter().map(|it| it.data_type().clone()).collect(),
+                ));
+            }
+            (_, Some(DataType::Struct(pair))) if pair.iter().map(|it| it.name()).eq(["key", "value"]) => {
+                (Entries::Structs, pair[1].data_type())
+            }
+            (_, Some(DataType::Null)) => (Entries::Pairs, &DataType::Null),
+            (_, Some(pair)) => (Entries::Pairs, item_of(pair)?.data_type()),
+            (kind, None) => (Entries::Map, pair_of(kind)?.1),
+        };
+        Some((entries, vec![value.clone()]))
+    }
+
+    /// Returns the entries of a cell: the key, the index of the value's type, and the value.
+    pub(crate) fn get<'a>(&'a self, (column, row): At<'a>) -> Result<Vec<(At<'a>, usize, At<'a>)>, String> {
+        let (pairs, range) = match self {
+            Entries::Struct(names) => {
+                let values = column.as_struct().columns().iter().enumerate();
+                return Ok(values.map(|(at, values)| ((names, at), at, (values, row))).collect());
+            }
+            Entries::Map => {
+                let (map, ends) = (column.as_map(), column.as_map().value_offsets());
+                let entry = |at| (resolved((map.keys(), at)), 0, (map.values(), at));
+                return Ok((ends[row] as usize..ends[row + 1] as usize).map(entry).collect());
+            }
+            _ => (column.as_list::<i64>().values(), &column.as_list::<i64>().value_offsets()[row..]),
+        };
+        let entry = |at: usize| match (pairs.as_struct_opt(), pairs.as_list_opt::<i64>()) {
+            _ if is_null(pairs, at) => None,
+            (Some(pairs), _) => Some((resolved((pairs.column(0), at)), 0, (pairs.column(1), at))),
+            (_, pairs) => pairs.filter(|pairs| pairs.value_length(at) == 2).map(|pairs| {
+                let first = pairs.value_offsets()[at] as usize;
+                (resolved((pairs.values(), first)), 0, (pairs.values(), first + 1))
+            }),
+        };
+        let entries: Option<_> = (range[0] as usize..range[1] as usize).map(entry).collect();
+        entries.ok_or_else(|| "an entry of a map is no pair of a key and a value".to_owned())
+    }
 }
 
 /// Returns the bytes of a text or of bytes.
 #[inline]
-pub(super) fn bytes(column: &ArrayRef, row: usize) -> &[u8] {
+pub(crate) fn bytes(column: &ArrayRef, row: usize) -> &[u8] {
     match column.as_string_opt::<i64>() {
         Some(texts) => texts.value(row).as_bytes(),
         None => column.as_binary::<i64>().value(row),
@@ -66,7 +174,7 @@ pub(super) fn bytes(column: &ArrayRef, row: usize) -> &[u8] {
 
 /// Returns a number that must be an integer.
 #[inline]
-pub(super) fn integer(column: &ArrayRef, row: usize) -> Result<i128, String> {
+pub(crate) fn integer(column: &ArrayRef, row: usize) -> Result<i128, String> {
     Ok(match column.data_type() {
         DataType::Int32 => column.as_primitive::<Int32Type>().value(row).into(),
         DataType::UInt64 => column.as_primitive::<UInt64Type>().value(row).into(),
@@ -80,14 +188,14 @@ pub(super) fn integer(column: &ArrayRef, row: usize) -> Result<i128, String> {
 
 /// Returns an integer as the type of its field, which the schema calls `name`.
 #[inline]
-pub(super) fn within<T: TryFrom<i128>>(number: i128, name: &str) -> Result<T, String> {
+pub(crate) fn within<T: TryFrom<i128>>(number: i128, name: &str) -> Result<T, String> {
     T::try_from(number)
         .map_err(|_| format!("{number} does not fit the type {name}: register a version with a larger one"))
 }
 
 /// Returns a number as a double.
 #[inline]
-pub(super) fn double(column: &ArrayRef, row: usize) -> Result<f64, String> {
+pub(crate) fn double(column: &ArrayRef, row: usize) -> Result<f64, String> {
     if let Some(doubles) = column.as_primitive_opt::<Float64Type>() {
         return Ok(doubles.value(row));
     }
@@ -99,7 +207,7 @@ pub(super) fn double(column: &ArrayRef, row: usize) -> Result<f64, String> {
 
 /// Returns a number as a float: it must be the same number, or have the same digits, such as 9.99.
 #[inline]
-pub(super) fn float(column: &ArrayRef, row: usize) -> Result<f32, String> {
+pub(crate) fn float(column: &ArrayRef, row: usize) -> Result<f32, String> {
     let number = double(column, row)?;
     let float = number as f32;
     match f64::from(float) == number || number.is_nan() || float.to_string().parse() == Ok(number) {
@@ -109,7 +217,7 @@ pub(super) fn float(column: &ArrayRef, row: usize) -> Result<f32, String> {
 }
 
 /// Returns a number as the unscaled number of a decimal.
-pub(super) fn decimal(column: &ArrayRef, row: usize, precision: u32, scale: i64) -> Result<i256, String> {
+pub(crate) fn decimal(column: &ArrayRef, row: usize, precision: u32, scale: i64) -> Result<i256, String> {
     let misfit = || format!("a number does not fit a decimal of {precision} digits, {scale} of them after the point");
     let (number, own) = match column.data_type() {
         DataType::Decimal128(_, own) => {

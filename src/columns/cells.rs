@@ -1,157 +1,274 @@
-//! Decodes plain objects without a tape: their fields are numbers, texts, true, false, null, and lists and objects of these.
-//! That is several times as fast, and most records are such objects.
-//!
-//! It accepts only what it decodes to the same cells as the other decoders. For anything else, such as columns of times,
-//! misfits and mistakes, [`Plain::push`] returns false, and they decode the value.
+//! The columns of JSON values while they grow. Each reads its next cell from the text, without anything in between.
 
 use std::collections::HashMap;
-use std::mem::{replace, take};
 use std::sync::Arc;
 
 use arrow_array::{
-    ArrayRef, BooleanArray, Float64Array, Int64Array, ListArray, NullArray, RecordBatch, StringArray, StructArray,
+    ArrayRef, BinaryArray, BooleanArray, Float64Array, Int64Array, ListArray, MapArray, NullArray, StringArray,
+    StructArray, make_array,
 };
-use arrow_buffer::{BooleanBufferBuilder, NullBufferBuilder, OffsetBuffer};
-use arrow_schema::{ArrowError, DataType, Field, FieldRef, Fields, SchemaRef};
-use memchr::memchr2;
+use arrow_buffer::{BooleanBufferBuilder, MutableBuffer, NullBufferBuilder, OffsetBuffer};
+use arrow_cast::{CastOptions, cast_with_options};
+use arrow_data::ArrayData;
+use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
+use strandline_json::{Lead, Reader, Type, raw};
 
-use super::number;
-use super::tokens::{Lead, Value};
+use crate::decoder::Misfit;
+use crate::maps::with_unique_keys;
 use crate::modes::Inferred;
+use crate::scalars::{self, Double, Parse, Rules};
+use crate::types::{flat, item_of};
+use crate::values::{column_name, shown};
 
 /// The number of fields from which their names are looked up in a hash table.
 const MANY: usize = 16;
 /// The largest number of fields whose order is remembered.
 const MAX_EXPECTED: usize = 4096;
 
-/// Reads a double.
-type Double = fn(&str) -> Option<f64>;
+/// What the columns have found in the current value.
+#[derive(Default)]
+pub(crate) struct Notes {
+    /// Whether the whole value is UTF-8.
+    pub(crate) is_utf8: bool,
+    /// Each with the position after it.
+    pub(crate) misfits: Vec<(usize, Misfit)>,
+    pub(crate) left_out: Vec<String>,
+    /// Whether a column of text has taken a value that is no string.
+    pub(crate) has_other_as_text: bool,
+    /// Why the value has no row, although it is JSON.
+    pub(crate) refusal: Option<String>,
+    /// The warnings about all values so far.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Notes {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.misfits.is_empty() && self.left_out.is_empty()
+    }
+}
 
 /// The cells of a column.
 enum Cells {
     Nothing,
     Booleans(BooleanBufferBuilder),
-    Integers(Vec<i64>),
-    Doubles(Vec<f64>),
+    Integers(Vec<i64>, Parse),
+    Doubles(Vec<f64>, Double, Parse),
+    /// Any other numbers, dates or times, and the bytes of one.
+    Numbers(MutableBuffer, usize, Parse),
     /// All bytes, and the end of each text.
     Texts(Vec<u8>, Vec<i32>),
+    Bytes(Vec<u8>, Vec<i32>),
     /// All items, and the end of each list.
-    Lists(FieldRef, Box<PlainColumn>, Vec<i32>),
-    Objects(Fields, Box<Object>),
+    Lists(Box<Column>, Vec<i32>),
+    /// All keys and values, and the end of each map.
+    Maps(Box<[Column; 2]>, Vec<i32>),
+    Objects(Box<Object>),
+    /// JSON has no values of this type.
+    Unsupported,
 }
 
-struct PlainColumn {
-    /// Its name in quotes, as it is in the objects.
-    quoted: Vec<u8>,
+struct Column {
     cells: Cells,
     rows: usize,
     /// Ends with the last null.
     nulls: NullBufferBuilder,
+    field: FieldRef,
+    /// Its type, or that of the values of its dictionary.
+    kind: DataType,
+    /// Its name with those of the structs around it: `order.price`.
+    path: String,
+    /// Whether a number in it is still checked for the unit of time that it suggests.
+    checks_unit: bool,
 }
 
 /// The columns of an object.
-struct Object {
-    columns: Vec<PlainColumn>,
+pub(crate) struct Object {
+    columns: Vec<Column>,
     by_name: HashMap<Vec<u8>, usize>,
     /// The fields of the last objects in their order, each with its column if it has one. Most objects have the same.
     expected: Vec<(Lead, Option<usize>)>,
+    /// What is before the name of a field in its path.
+    prefix: String,
     /// Whether a field without a column must be reported.
     notes_others: bool,
+    /// The columns that cannot be null.
+    required: Vec<usize>,
 }
 
-/// The decoder; see the module.
-pub(super) struct Plain {
-    schema: SchemaRef,
-    object: Object,
-    double: Double,
-    rows: usize,
-    /// The size of the values.
-    size: usize,
-}
-
-impl PlainColumn {
-    fn new(field: &Field, inferred: Inferred) -> Option<PlainColumn> {
-        let cells = match field.data_type() {
-            DataType::Null => Cells::Nothing,
-            DataType::Boolean => Cells::Booleans(BooleanBufferBuilder::new(0)),
-            DataType::Int64 => Cells::Integers(Vec::new()),
-            DataType::Float64 => Cells::Doubles(Vec::new()),
-            DataType::Utf8 => Cells::Texts(Vec::new(), vec![0]),
-            DataType::List(item) => Cells::Lists(item.clone(), Box::new(PlainColumn::new(item, inferred)?), vec![0]),
-            DataType::Struct(fields) => {
-                Cells::Objects(fields.clone(), Box::new(Object::new(fields, inferred, inferred != Inferred::No)?))
-            }
-            _ => return None,
+impl Column {
+    fn new(field: &FieldRef, path: &str, rules: Rules) -> Column {
+        use DataType::*;
+        let (kind, inner) = (flat(field.data_type()), |field: &FieldRef| Column::new(field, path, rules));
+        let cells = match (&kind, scalars::parser(&kind, rules)) {
+            (Null, _) => Cells::Nothing,
+            (Boolean, _) => Cells::Booleans(BooleanBufferBuilder::new(0)),
+            (Int64, Some(parse)) => Cells::Integers(Vec::new(), parse),
+            (Float64, Some(parse)) => Cells::Doubles(Vec::new(), rules.double(), parse),
+            (_, Some(parse)) => Cells::Numbers(MutableBuffer::new(0), kind.primitive_width().unwrap_or(0), parse),
+            (Utf8 | LargeUtf8 | Utf8View, _) => Cells::Texts(Vec::new(), vec![0]),
+            (Binary | LargeBinary | BinaryView | FixedSizeBinary(_), _) => Cells::Bytes(Vec::new(), vec![0]),
+            (Struct(fields), _) => Cells::Objects(Box::new(Object::new(
+                fields,
+                &format!("{path}."),
+                rules,
+                rules.inferred != Inferred::No,
+            ))),
+            (Map(entry, _), _) => match entry.data_type() {
+                Struct(pair) if pair.len() == 2 => Cells::Maps(Box::new([inner(&pair[0]), inner(&pair[1])]), vec![0]),
+                _ => Cells::Unsupported,
+            },
+            _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
-        let has_escapes = field.name().bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\');
-        let quoted = format!("\"{}\"", field.name()).into_bytes();
-        let nulls = NullBufferBuilder::new(0);
-        (field.is_nullable() && !has_escapes).then_some(PlainColumn { quoted, cells, rows: 0, nulls })
+        let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
+        let (nulls, field, path) = (NullBufferBuilder::new(0), field.clone(), path.to_owned());
+        Column { cells, rows: 0, nulls, field, kind, path, checks_unit }
     }
 
+    /// Adds a null, whether the column allows it or not: the cell around it may be null too.
     fn push_null(&mut self) {
         match &mut self.cells {
-            Cells::Nothing => {}
+            Cells::Nothing | Cells::Unsupported => {}
             Cells::Booleans(cells) => cells.append(false),
-            Cells::Integers(cells) => cells.push(0),
-            Cells::Doubles(cells) => cells.push(0.0),
-            Cells::Texts(_, ends) | Cells::Lists(_, _, ends) => ends.push(ends.last().copied().unwrap_or(0)),
-            Cells::Objects(_, object) => object.fill(self.rows),
+            Cells::Integers(cells, _) => cells.push(0),
+            Cells::Doubles(cells, ..) => cells.push(0.0),
+            Cells::Numbers(cells, width, _) => cells.extend_zeros(*width),
+            Cells::Texts(_, ends) | Cells::Bytes(_, ends) | Cells::Lists(_, ends) | Cells::Maps(_, ends) => {
+                ends.push(ends.last().copied().unwrap_or(0));
+            }
+            Cells::Objects(object) => object.fill(self.rows),
         }
         self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
         self.nulls.append_null();
         self.rows += 1;
     }
 
+    /// Adds a null. If the column does not allow it, the whole value is refused.
+    fn null(&mut self, notes: &mut Notes) -> Option<()> {
+        if !self.field.is_nullable() {
+            notes.refusal = Some(format!("{} has no value that fits, and its column cannot be null", self.path));
+            return None;
+        }
+        self.push_null();
+        Some(())
+    }
+
     /// Reads the next value into the column.
     #[inline(always)]
-    fn read(&mut self, value: &mut Value<'_>, double: Double) -> Option<()> {
-        match (value.token()?, &mut self.cells) {
-            (b'-' | b'0'..=b'9', Cells::Integers(cells)) => {
-                cells.push(value.short_integer().or_else(|| number::integer(value.number()?)?.try_into().ok())?);
-            }
-            (b'"', Cells::Texts(bytes, ends)) => {
-                value.text(bytes)?;
+    fn read(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
+        match (json.peek()?, &mut self.cells) {
+            (b'-' | b'0'..=b'9', Cells::Integers(cells, _)) => match json.short_integer() {
+                Some(number) => cells.push(number),
+                None => return self.read_other(json, notes),
+            },
+            (b'"', Cells::Texts(bytes, ends)) if notes.is_utf8 => {
+                json.text(bytes)?;
                 ends.push(i32::try_from(bytes.len()).ok()?);
             }
-            (b'-' | b'0'..=b'9', Cells::Doubles(cells)) => cells.push(double(value.number()?)?),
-            (b'n', _) => {
-                value.literal("null")?;
-                self.push_null();
-                return Some(());
+            (b'-' | b'0'..=b'9', Cells::Doubles(cells, double, _)) => {
+                let text = json.number()?;
+                let Some(number) = double(text) else { return self.misfit(text, json, notes) };
+                cells.push(number);
             }
-            (b't', Cells::Booleans(cells)) => {
-                value.literal("true")?;
-                cells.append(true);
-            }
-            (b'f', Cells::Booleans(cells)) => {
-                value.literal("false")?;
-                cells.append(false);
-            }
-            (b'[', Cells::Lists(_, items, ends)) => {
-                items.read_items(value, double)?;
-                ends.push(i32::try_from(items.rows).ok()?);
-            }
-            (b'{', Cells::Objects(_, object)) => object.read(value, self.rows, double)?,
-            _ => return None,
+            (b'n', _) => return json.literal(b"null").and_then(|()| self.null(notes)),
+            (b't', Cells::Booleans(cells)) => json.literal(b"true").map(|()| cells.append(true))?,
+            (b'f', Cells::Booleans(cells)) => json.literal(b"false").map(|()| cells.append(false))?,
+            (b'{', Cells::Objects(object)) => object.read(json, self.rows, notes)?,
+            (b'[', Cells::Lists(..)) | (b'{', Cells::Maps(..)) => return self.read_parts(json, notes),
+            _ => return self.read_other(json, notes),
         }
         self.rows += 1;
         Some(())
     }
 
-    /// Reads the items of a list into the column.
+    /// Reads the items of a list, or the entries of a map.
     #[inline(never)]
-    fn read_items(&mut self, value: &mut Value<'_>, double: Double) -> Option<()> {
-        value.take(b'[')?;
-        let mut is_open = value.token()? != b']';
-        while is_open {
-            self.read(value, double)?;
-            is_open = value.token()? != b']';
-            if is_open {
-                value.take(b',')?;
+    fn read_parts(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
+        let (start, noted) = (json.position(), notes.misfits.len());
+        let (mut keys, items, ends, close) = match &mut self.cells {
+            Cells::Lists(items, ends) => (None, &mut **items, ends, b']'),
+            Cells::Maps(pair, ends) => {
+                let [keys, values] = &mut **pair;
+                (Some(keys), values, ends, b'}')
             }
+            _ => return None,
+        };
+        let (before, mut has_more) = (items.rows, json.open(close)?);
+        while has_more {
+            if let Some(keys) = &mut keys {
+                json.before_name()?;
+                keys.read_other(json, notes)?;
+                json.after_name()?;
+            }
+            items.read(json, notes)?;
+            has_more = json.more(close)?;
         }
-        value.take(b']')
+        if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - before != size as usize) {
+            items.truncate(before);
+            notes.misfits.truncate(noted);
+            return self.misfit(json.since(start), json, notes);
+        }
+        ends.push(i32::try_from(items.rows).ok()?);
+        self.rows += 1;
+        Some(())
+    }
+
+    /// Reads a value that needs a conversion, or does not fit.
+    #[inline(never)]
+    fn read_other(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
+        let value = json.skip()?;
+        if self.convert(value, notes).is_none() {
+            return self.misfit(value, json, notes);
+        }
+        if self.checks_unit
+            && let Some(warning) = scalars::mistaken_unit(value, &self.kind, &self.path)
+        {
+            notes.warnings.push(warning);
+            self.checks_unit = false;
+        }
+        self.rows += 1;
+        Some(())
+    }
+
+    fn convert(&mut self, value: &[u8], notes: &mut Notes) -> Option<()> {
+        match &mut self.cells {
+            Cells::Integers(cells, parse) => cells.push(parse.value(value)?.as_i128() as i64),
+            Cells::Doubles(cells, _, parse) => cells.push(f64::from_bits(parse.value(value)?.as_i128() as u64)),
+            Cells::Numbers(cells, width, parse) => {
+                cells.extend_from_slice(&parse.value(value)?.to_le_bytes()[..*width])
+            }
+            Cells::Texts(bytes, ends) if !is_unreadable(value) => {
+                notes.has_other_as_text |= !value.starts_with(b"\"");
+                raw::put_text(value, bytes);
+                ends.push(i32::try_from(bytes.len()).ok()?);
+            }
+            Cells::Bytes(bytes, ends) => {
+                bytes.extend(scalars::bytes(&raw::string(value)?, &self.kind)?);
+                ends.push(i32::try_from(bytes.len()).ok()?);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Adds a null for a value that does not fit, and notes it.
+    #[cold]
+    fn misfit(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
+        let is_unreadable = is_unreadable(value);
+        let problem = match &self.kind {
+            _ if is_unreadable && value.starts_with(b"\"") => {
+                "UTF-8: errors='null' leaves out only this field".to_owned()
+            }
+            _ if is_unreadable => "a valid number in JSON".to_owned(),
+            DataType::Struct(_) | DataType::Map(..) => "an object".to_owned(),
+            DataType::FixedSizeList(_, size) => format!("a list of {size} items"),
+            kind if kind.is_nested() => "a list".to_owned(),
+            kind => kind.to_string().to_lowercase(),
+        };
+        let (field, value, problem) = (self.path.clone(), shown(value), format!("which is not {problem}"));
+        notes.misfits.push((json.position(), Misfit { field, value, problem, is_unreadable }));
+        self.truncate(self.rows);
+        self.null(notes)
     }
 
     /// Drops the rows after these, and what was read of an incomplete one.
@@ -161,180 +278,163 @@ impl PlainColumn {
             ends.last().map_or(0, |end| *end as usize)
         };
         match &mut self.cells {
-            Cells::Nothing => {}
+            Cells::Nothing | Cells::Unsupported => {}
             Cells::Booleans(cells) => cells.truncate(rows),
-            Cells::Integers(cells) => cells.truncate(rows),
-            Cells::Doubles(cells) => cells.truncate(rows),
-            Cells::Texts(bytes, ends) => bytes.truncate(last_of(ends)),
-            Cells::Lists(_, items, ends) => items.truncate(last_of(ends)),
-            Cells::Objects(_, object) => object.truncate(rows),
+            Cells::Integers(cells, _) => cells.truncate(rows),
+            Cells::Doubles(cells, ..) => cells.truncate(rows),
+            Cells::Numbers(cells, width, _) => cells.truncate(rows * *width),
+            Cells::Texts(bytes, ends) | Cells::Bytes(bytes, ends) => bytes.truncate(last_of(ends)),
+            Cells::Lists(items, ends) => items.truncate(last_of(ends)),
+            Cells::Maps(pair, ends) => pair.iter_mut().for_each(|part| part.truncate(last_of(ends))),
+            Cells::Objects(object) => object.truncate(rows),
         }
         self.nulls.truncate(rows.min(self.nulls.len()));
         self.rows = rows;
     }
 
-    /// Returns the cells as an array, and begins again.
-    fn take(&mut self) -> Result<ArrayRef, ArrowError> {
-        let rows = take(&mut self.rows);
-        self.nulls.append_n_non_nulls(rows - self.nulls.len());
-        let nulls = self.nulls.finish();
-        let offsets = |ends: &mut Vec<i32>| OffsetBuffer::new(replace(ends, vec![0]).into());
-        Ok(match &mut self.cells {
-            Cells::Nothing => Arc::new(NullArray::new(rows)),
-            Cells::Booleans(cells) => Arc::new(BooleanArray::new(cells.finish(), nulls)),
-            Cells::Integers(cells) => Arc::new(Int64Array::try_new(take(cells).into(), nulls)?),
-            Cells::Doubles(cells) => Arc::new(Float64Array::try_new(take(cells).into(), nulls)?),
-            Cells::Texts(bytes, ends) => Arc::new(StringArray::try_new(offsets(ends), take(bytes).into(), nulls)?),
-            Cells::Lists(item, items, ends) => {
-                Arc::new(ListArray::try_new(item.clone(), offsets(ends), items.take()?, nulls)?)
+    fn finish(mut self) -> Result<ArrayRef, ArrowError> {
+        self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
+        let (nulls, offsets) = (self.nulls.finish(), |ends: Vec<i32>| OffsetBuffer::new(ends.into()));
+        let array: ArrayRef = match (self.cells, self.kind) {
+            (Cells::Nothing, _) => Arc::new(NullArray::new(self.rows)),
+            (Cells::Booleans(mut cells), _) => Arc::new(BooleanArray::new(cells.finish(), nulls)),
+            (Cells::Integers(cells, _), _) => Arc::new(Int64Array::try_new(cells.into(), nulls)?),
+            (Cells::Doubles(cells, ..), _) => Arc::new(Float64Array::try_new(cells.into(), nulls)?),
+            (Cells::Numbers(cells, ..), kind) => {
+                make_array(ArrayData::builder(kind).len(self.rows).add_buffer(cells.into()).nulls(nulls).build()?)
             }
-            Cells::Objects(fields, object) => Arc::new(StructArray::try_new(fields.clone(), object.take()?, nulls)?),
-        })
+            (Cells::Texts(bytes, ends), _) => Arc::new(StringArray::try_new(offsets(ends), bytes.into(), nulls)?),
+            (Cells::Bytes(bytes, ends), _) => Arc::new(BinaryArray::try_new(offsets(ends), bytes.into(), nulls)?),
+            (Cells::Lists(items, ends), _) => {
+                Arc::new(ListArray::try_new(items.field.clone(), offsets(ends), items.finish()?, nulls)?)
+            }
+            (Cells::Maps(pair, ends), DataType::Map(entry, sorted)) => {
+                let (fields, [keys, values]) = (pair.iter().map(|part| part.field.clone()).collect(), *pair);
+                let entries = StructArray::try_new(fields, vec![keys.finish()?, values.finish()?], None)?;
+                Arc::new(with_unique_keys(MapArray::try_new(entry, offsets(ends), entries, nulls, sorted)?)?)
+            }
+            (Cells::Objects(object), DataType::Struct(fields)) => {
+                Arc::new(StructArray::try_new_with_length(fields, object.finish()?, nulls, self.rows)?)
+            }
+            (_, kind) => return Err(ArrowError::JsonError(format!("it has no values of type {kind}"))),
+        };
+        match self.field.data_type() {
+            wanted if wanted == array.data_type() => Ok(array),
+            wanted => cast_with_options(&array, wanted, &CastOptions { safe: false, ..CastOptions::default() }),
+        }
     }
 }
 
+/// Returns whether a value is a string that is not UTF-8, or a malformed number.
+pub(crate) fn is_unreadable(value: &[u8]) -> bool {
+    Type::of(value).is_none_or(|kind| kind == Type::Text && str::from_utf8(value).is_err())
+}
+
 impl Object {
-    fn new(fields: &Fields, inferred: Inferred, notes_others: bool) -> Option<Object> {
-        let columns: Vec<_> = fields.iter().map(|field| PlainColumn::new(field, inferred)).collect::<Option<_>>()?;
-        let names = columns.iter().enumerate().rev().map(|(index, column)| (column.quoted.clone(), index));
-        let by_name = if columns.len() < MANY { HashMap::new() } else { names.collect() };
-        (!columns.is_empty()).then(|| Object { columns, by_name, expected: Vec::new(), notes_others })
+    pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, notes_others: bool) -> Object {
+        let columns = fields.iter().map(|field| Column::new(field, &format!("{prefix}{}", field.name()), rules));
+        let names = fields.iter().enumerate().rev().map(|(index, field)| (field.name().clone().into_bytes(), index));
+        Object {
+            columns: columns.collect(),
+            by_name: if fields.len() < MANY { HashMap::new() } else { names.collect() },
+            expected: Vec::new(),
+            prefix: prefix.to_owned(),
+            notes_others,
+            required: (0..fields.len()).filter(|index| !fields[*index].is_nullable()).collect(),
+        }
     }
 
-    /// Reads an object into this row.
+    /// Reads the object that is next into this row.
     #[inline(never)]
-    fn read(&mut self, value: &mut Value<'_>, row: usize, double: Double) -> Option<()> {
-        value.take(b'{')?;
+    pub(crate) fn read(&mut self, json: &mut Reader<'_>, row: usize, notes: &mut Notes) -> Option<()> {
+        let start = json.position();
+        json.closes(b'{')?;
         let (mut filled, mut guess) = (0, 0);
         for position in 0.. {
+            let before = json.position();
             let column = match self.expected.get(position) {
-                Some((lead, column)) if lead.skip(value) => *column,
-                _ if value.token()? == b'}' => break,
-                _ => self.read_lead(value, position, guess)?,
+                Some((lead, column)) if (column.is_some() || !self.notes_others) && json.lead(lead) => *column,
+                _ if json.closes(b'}')? || position > 0 && !json.more(b'}')? => break,
+                _ => self.read_name(json, before, position, guess, notes)?,
             };
-            match column {
-                Some(index) => {
-                    let column = &mut self.columns[index];
-                    // Of two fields with the same name, the last one counts.
-                    (column.rows == row).then_some(())?;
-                    column.read(value, double)?;
-                    (filled, guess) = (filled + 1, index + 1);
-                }
-                None => value.skip(0)?,
+            let Some(index) = column else {
+                json.skip()?;
+                continue;
+            };
+            let column = &mut self.columns[index];
+            if column.rows > row {
+                forget(column, row, start, notes);
+                filled -= 1;
             }
+            column.read(json, notes)?;
+            (filled, guess) = (filled + 1, index + 1);
         }
-        value.take(b'}')?;
         if filled < self.columns.len() {
+            if let Some(index) = self.required.iter().find(|index| self.columns[**index].rows == row) {
+                return self.columns[*index].null(notes);
+            }
             self.fill(row);
         }
         Some(())
     }
 
-    /// Reads up to the value of a field that was not expected, and expects it in the next object. Returns its column.
-    fn read_lead(&mut self, value: &mut Value<'_>, position: usize, guess: usize) -> Option<Option<usize>> {
-        let start = value.text.as_bytes().get(..value.at)?.trim_ascii_end().len();
-        if position > 0 {
-            value.take(b',')?;
+    /// Reads a name that was not expected, and expects the bytes since `before` in the next object. Returns its column.
+    fn read_name(
+        &mut self,
+        json: &mut Reader<'_>,
+        before: usize,
+        position: usize,
+        guess: usize,
+        notes: &mut Notes,
+    ) -> Option<Option<usize>> {
+        let name = json.name()?;
+        let mut column = self.find(&name, guess);
+        if column.is_none() && (self.notes_others || !notes.is_utf8 || name.contains(&0)) {
+            let name = raw::lossy(name);
+            column = self.find(column_name(&name).as_bytes(), guess);
+            notes.left_out.extend((column.is_none() && self.notes_others).then(|| format!("{}{name}", self.prefix)));
         }
-        let column = self.find(value, guess)?;
-        value.take(b':')?;
         if position == self.expected.len() && position < MAX_EXPECTED {
             self.expected.push(Default::default());
         }
         if let Some(expected) = self.expected.get_mut(position) {
-            expected.0.set(&value.text.as_bytes()[start..value.at]);
+            expected.0.set(json.since(before));
             expected.1 = column;
         }
         Some(column)
     }
 
-    /// Reads the name of a field. Returns its column, if it has one.
+    /// Returns the index of the column with this name, which is probably `guess`.
     #[inline]
-    fn find(&self, value: &mut Value<'_>, guess: usize) -> Option<Option<usize>> {
-        value.token()?;
-        let rest = value.rest();
-        // Fields are usually in the same order.
-        if let Some(column) = self.columns.get(guess)
-            && rest.starts_with(&column.quoted)
-        {
-            value.at += column.quoted.len();
-            return Some(Some(guess));
+    fn find(&self, name: &[u8], guess: usize) -> Option<usize> {
+        let has_name = |column: &Column| column.field.name().as_bytes() == name;
+        match self.columns.get(guess) {
+            Some(column) if has_name(column) => Some(guess),
+            _ if self.columns.len() < MANY => self.columns.iter().position(has_name),
+            _ => self.by_name.get(name).copied(),
         }
-        let end = memchr2(b'"', b'\\', rest.strip_prefix(b"\"")?)? + 1;
-        let quoted = rest.get(..=end).filter(|quoted| quoted.ends_with(b"\""))?;
-        value.at += quoted.len();
-        let known = match self.columns.len() < MANY {
-            true => self.columns.iter().position(|column| column.quoted == quoted),
-            false => self.by_name.get(quoted).copied(),
-        };
-        (known.is_some() || !self.notes_others).then_some(known)
     }
 
     /// Adds null to the columns that lack this row.
-    fn fill(&mut self, row: usize) {
-        self.columns.iter_mut().filter(|column| column.rows == row).for_each(PlainColumn::push_null);
+    pub(crate) fn fill(&mut self, row: usize) {
+        self.columns.iter_mut().filter(|column| column.rows == row).for_each(Column::push_null);
     }
 
-    fn truncate(&mut self, rows: usize) {
+    pub(crate) fn truncate(&mut self, rows: usize) {
         self.columns.iter_mut().for_each(|column| column.truncate(rows));
     }
 
-    fn take(&mut self) -> Result<Vec<ArrayRef>, ArrowError> {
-        self.columns.iter_mut().map(PlainColumn::take).collect()
+    pub(crate) fn finish(self) -> Result<Vec<ArrayRef>, ArrowError> {
+        self.columns.into_iter().map(Column::finish).collect()
     }
 }
 
-impl Plain {
-    /// Creates a decoder for these columns; `None` if one of them has another type.
-    pub(super) fn new(schema: &SchemaRef, inferred: Inferred) -> Option<Plain> {
-        Some(Plain {
-            schema: schema.clone(),
-            object: Object::new(schema.fields(), inferred, inferred == Inferred::Fields)?,
-            double: if inferred == Inferred::No { number::nearest } else { number::double },
-            rows: 0,
-            size: 0,
-        })
-    }
-
-    /// Creates a decoder for values with a schema, whose fractions are not rounded. Their nested fields may need conversions
-    /// that the columns do not show, so it is `None` for those.
-    pub(super) fn exact(schema: &SchemaRef, inferred: Inferred) -> Option<Plain> {
-        let is_flat = schema.fields().iter().all(|field| !field.data_type().is_nested());
-        Plain::new(schema, inferred).filter(|_| is_flat).map(|plain| Plain { double: number::exact, ..plain })
-    }
-
-    /// Returns the size of the values so far.
-    pub(super) fn size(&self) -> usize {
-        self.size
-    }
-
-    /// Decodes a record's value. Returns false, and changes nothing, if it is not a plain object that fits the columns.
-    #[inline]
-    pub(super) fn push(&mut self, value: Option<&[u8]>) -> bool {
-        match value {
-            None => self.object.fill(self.rows),
-            Some(value) if self.read(value).is_some() => self.size += value.len(),
-            Some(_) => {
-                self.object.truncate(self.rows);
-                return false;
-            }
-        }
-        self.rows += 1;
-        true
-    }
-
-    fn read(&mut self, value: &[u8]) -> Option<()> {
-        let mut value = Value { text: simdutf8::basic::from_utf8(value).ok()?, at: 0 };
-        self.object.read(&mut value, self.rows, self.double)?;
-        value.token().is_none().then_some(())
-    }
-
-    /// Returns the decoded rows, and begins again; `None` if there are none.
-    pub(super) fn take(&mut self) -> Option<Result<RecordBatch, ArrowError>> {
-        self.size = 0;
-        if take(&mut self.rows) == 0 {
-            return None;
-        }
-        Some(self.object.take().and_then(|columns| RecordBatch::try_new(self.schema.clone(), columns)))
-    }
+/// Drops the cell and the misfits of a field in the object that begins at `start`: of two fields with one name, the last
+/// one counts.
+#[cold]
+fn forget(column: &mut Column, row: usize, start: usize, notes: &mut Notes) {
+    column.truncate(row);
+    let is_own =
+        |field: &str| field.strip_prefix(&column.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+    notes.misfits.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
 }

@@ -1,188 +1,323 @@
-//! JSON encoders for Arrow types that arrow-json cannot write, or writes as something else; and a faster one for texts.
+//! Writes the cells of Arrow's columns as JSON.
 //!
 //! | type | written as |
 //! |---|---|
-//! | extension `arrow.uuid` | text with dashes |
-//! | extension `arrow.json` | the JSON itself |
-//! | extension `arrow.bool8` | true, false |
+//! | date, time, timestamp, duration | a string in ISO 8601; a timestamp with a zone in UTC |
+//! | bytes; extension `arrow.uuid` | hexadecimal digits; the same with dashes |
+//! | extension `arrow.json`; `arrow.bool8` | the JSON itself; true, false |
 //! | union | the value that it has |
-//! | map whose keys are not text | an object: the keys become text |
-
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+//! | map | an object: the keys become strings |
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::Int8Type;
-use arrow_array::{Array, FixedSizeBinaryArray, Int8Array, LargeStringArray, StringArray, StringViewArray, UnionArray};
-use arrow_buffer::OffsetBuffer;
-use arrow_json::EncoderOptions;
-use arrow_json::writer::{Encoder, NullableEncoder, make_encoder};
-use arrow_schema::{ArrowError, DataType, Field, FieldRef};
-use parking_lot::Mutex;
+use arrow_array::types::*;
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, downcast_run_array};
+use arrow_buffer::{ArrowNativeType, NullBuffer, ScalarBuffer};
+use arrow_cast::display::array_value_to_string;
+use arrow_schema::{DataType, Field, FieldRef, TimeUnit};
+use strandline_json::write::{self, Constant, Options};
+use strandline_json::{Strictness, check, time};
 
-use super::scalars;
+use crate::types::per_second;
 
 /// The extension of a column whose text is JSON.
 pub const JSON: &str = "arrow.json";
+/// The extension of a column of UUIDs.
+pub const UUID: &str = "arrow.uuid";
 
-/// Why the last row could not be written; an encoder cannot return it.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Failed(Arc<(AtomicBool, Mutex<String>)>);
+/// Whether a cell was written; otherwise the reason why not.
+pub type Written = Result<(), String>;
 
-impl Failed {
-    pub(super) fn record(&self, reason: String) {
-        *self.0.1.lock() = reason;
-        self.0.0.store(true, Ordering::Relaxed);
-    }
+/// How cells are written.
+#[derive(Debug, Clone, Copy)]
+pub struct Format {
+    /// How single values are written.
+    pub options: Options,
+    /// Whether an infinite number is an error.
+    pub refuses_infinity: bool,
+}
 
-    pub(super) fn take(&self) -> Option<String> {
-        (self.0.0.load(Ordering::Relaxed) && self.0.0.swap(false, Ordering::Relaxed)).then(|| self.0.1.lock().clone())
+impl From<write::Style> for Format {
+    fn from(style: write::Style) -> Format {
+        Format { options: style.into(), refuses_infinity: false }
     }
 }
 
-/// Returns the encoder for a column of one of these types; `None` for any other type.
-pub(super) fn make<'a>(
-    field: &'a Field,
-    array: &'a dyn Array,
-    options: &'a EncoderOptions,
-    failed: &Failed,
-) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-    let encoder: Box<dyn Encoder + 'a> = match (field.extension_type_name(), array.data_type()) {
-        (Some("arrow.uuid"), DataType::FixedSizeBinary(16)) => Box::new(Uuids(array.as_fixed_size_binary())),
-        (Some("arrow.bool8"), DataType::Int8) => Box::new(Bools(array.as_primitive::<Int8Type>())),
-        (Some(JSON), DataType::Utf8) => Box::new(Json(Texts::Small(array.as_string()), failed.clone())),
-        (Some(JSON), DataType::LargeUtf8) => Box::new(Json(Texts::Large(array.as_string()), failed.clone())),
-        (Some(JSON), DataType::Utf8View) => Box::new(Json(Texts::View(array.as_string_view()), failed.clone())),
-        (_, DataType::Utf8) => Box::new(Texts::Small(array.as_string())),
-        (_, DataType::LargeUtf8) => Box::new(Texts::Large(array.as_string())),
-        (_, DataType::Utf8View) => Box::new(Texts::View(array.as_string_view())),
-        (_, DataType::Union(fields, _)) => {
-            let union = array.as_union();
-            let mut children = Vec::new();
-            for (id, field) in fields.iter() {
-                // The ids are not negative.
-                let at = usize::from(id.unsigned_abs());
-                if children.len() <= at {
-                    children.resize_with(at + 1, || None);
-                }
-                children[at] = Some(make_encoder(field, union.child(id), options)?);
+/// Writes the cells of one column.
+pub struct Encoder {
+    nulls: Option<NullBuffer>,
+    cells: Cells,
+}
+
+type Cell = dyn Fn(usize, &mut Vec<u8>) -> Written;
+
+enum Cells {
+    /// The most common type needs no call.
+    Integers(ScalarBuffer<i64>),
+    Others(Box<Cell>),
+}
+
+fn each(write: impl Fn(usize, &mut Vec<u8>) -> Written + 'static) -> Cells {
+    Cells::Others(Box::new(write))
+}
+
+/// Returns the cells of a column that can all be written.
+fn always(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
+    each(move |row, out| {
+        write(row, out);
+        Ok(())
+    })
+}
+
+impl Encoder {
+    /// Creates the encoder of a column; `None` if JSON lacks its type.
+    pub fn new(field: &Field, column: &ArrayRef, format: Format) -> Option<Encoder> {
+        let cells = match column.data_type() {
+            DataType::Dictionary(..) => {
+                let dictionary = column.as_any_dictionary();
+                // If the dictionary has no values, each row is null.
+                let keys = if dictionary.values().is_empty() { Vec::new() } else { dictionary.normalized_keys() };
+                let values = Encoder::new(field, dictionary.values(), format)?;
+                each(move |row, out| values.write(keys[row], out))
             }
-            Box::new(Unions { union, children })
+            DataType::RunEndEncoded(..) => downcast_run_array! {
+                column => {
+                    let (runs, values) = (column.clone(), Encoder::new(field, column.values(), format)?);
+                    each(move |row, out| values.write(runs.get_physical_index(row), out))
+                },
+                _ => return None,
+            },
+            kind if kind.is_nested() => nested(column, format)?,
+            kind if kind.is_temporal() => times(column, format.options.style)?,
+            _ => single(field.extension_type_name(), column, format)?,
+        };
+        Some(Encoder { nulls: column.nulls().filter(|nulls| nulls.null_count() > 0).cloned(), cells })
+    }
+
+    /// Appends a cell.
+    ///
+    /// # Errors
+    /// Why JSON cannot have it.
+    #[inline(always)]
+    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Written {
+        match &self.cells {
+            _ if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => out.extend_from_slice(b"null"),
+            Cells::Integers(numbers) => write::long(numbers[row], out),
+            Cells::Others(write) => return write(row, out),
         }
-        (_, DataType::Map(entries, _)) => {
-            let (map, DataType::Struct(fields)) = (array.as_map(), entries.data_type()) else { return Ok(None) };
-            if matches!(map.keys().data_type(), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) {
-                return Ok(None);
-            }
-            let encoder = |field: &'a FieldRef, array| make_encoder(field, array, options);
-            let (keys, values) = (encoder(&fields[0], map.keys())?, encoder(&fields[1], map.values())?);
-            Box::new(Maps { offsets: map.offsets().clone(), keys, values, key: Vec::new() })
+        Ok(())
+    }
+}
+
+/// Writes the rows of several columns as objects.
+pub struct Objects(Vec<(Constant, Encoder)>);
+
+impl Objects {
+    /// Creates it; `None` if JSON lacks the type of a column.
+    pub fn new(fields: &[FieldRef], columns: &[ArrayRef], format: Format) -> Option<Objects> {
+        let fields = fields.iter().zip(columns).enumerate().map(|(at, (field, column))| {
+            let mut lead = vec![if at == 0 { b'{' } else { b',' }];
+            write::text(field.name(), &mut lead);
+            lead.push(b':');
+            Some((Constant::new(&lead), Encoder::new(field, column, format)?))
+        });
+        fields.collect::<Option<_>>().map(Objects)
+    }
+
+    /// Appends a row.
+    ///
+    /// # Errors
+    /// Why JSON cannot have one of its cells.
+    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Written {
+        for (lead, encoder) in &self.0 {
+            lead.write(out);
+            encoder.write(row, out)?;
         }
-        _ => return Ok(None),
-    };
-    Ok(Some(NullableEncoder::new(encoder, array.nulls().cloned())))
-}
-
-struct Uuids<'a>(&'a FixedSizeBinaryArray);
-
-impl Encoder for Uuids<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let digits = hex::encode(self.0.value(row));
-        let parts = [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]];
-        out.extend_from_slice(format!("\"{}\"", parts.join("-")).as_bytes());
-    }
-}
-
-struct Bools<'a>(&'a Int8Array);
-
-impl Encoder for Bools<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(if self.0.value(row) == 0 { b"false" } else { b"true" });
-    }
-}
-
-enum Texts<'a> {
-    Small(&'a StringArray),
-    Large(&'a LargeStringArray),
-    View(&'a StringViewArray),
-}
-
-impl Texts<'_> {
-    #[inline]
-    fn value(&self, row: usize) -> &str {
-        match self {
-            Texts::Small(texts) => texts.value(row),
-            Texts::Large(texts) => texts.value(row),
-            Texts::View(texts) => texts.value(row),
-        }
-    }
-}
-
-impl Encoder for Texts<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        scalars::text(self.value(row), out);
-    }
-}
-
-struct Json<'a>(Texts<'a>, Failed);
-
-impl Encoder for Json<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let text = self.0.value(row);
-        if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(text) {
-            self.1.record(format!("a value in a JSON column is not valid JSON: {error}"));
-        }
-        out.extend_from_slice(text.trim().as_bytes());
-    }
-}
-
-struct Unions<'a> {
-    union: &'a UnionArray,
-    /// The encoder of each type id.
-    children: Vec<Option<NullableEncoder<'a>>>,
-}
-
-impl Encoder for Unions<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let (id, at) = (self.union.type_id(row), self.union.value_offset(row));
-        match self.children.get_mut(usize::from(id.unsigned_abs())) {
-            Some(Some(child)) if !child.is_null(at) => child.encode(at, out),
-            _ => out.extend_from_slice(b"null"),
-        }
-    }
-}
-
-struct Maps<'a> {
-    offsets: OffsetBuffer<i32>,
-    keys: NullableEncoder<'a>,
-    values: NullableEncoder<'a>,
-    /// The current key.
-    key: Vec<u8>,
-}
-
-impl Encoder for Maps<'_> {
-    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let (start, end) = (self.offsets[row] as usize, self.offsets[row + 1] as usize);
-        out.push(b'{');
-        for at in start..end {
-            if at > start {
-                out.push(b',');
-            }
-            self.key.clear();
-            self.keys.encode(at, &mut self.key);
-            match self.key.first() {
-                Some(b'"') => out.extend_from_slice(&self.key),
-                _ => {
-                    let text = serde_json::Value::from(String::from_utf8_lossy(&self.key));
-                    out.extend_from_slice(text.to_string().as_bytes());
-                }
-            }
-            out.push(b':');
-            match self.values.is_null(at) {
-                true => out.extend_from_slice(b"null"),
-                false => self.values.encode(at, out),
-            }
+        if self.0.is_empty() {
+            out.push(b'{');
         }
         out.push(b'}');
+        Ok(())
     }
+}
+
+/// Evaluates `$cells` with `$array` as the typed array of a column.
+macro_rules! with {
+    ($array:ident = $typed:expr, $cells:expr) => {{
+        let $array = $typed.clone();
+        $cells
+    }};
+}
+
+fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
+    use DataType::*;
+    let options = format.options;
+    let finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
+        true => Err("a number is infinite, which JSON lacks: replace it, or send Avro or Protobuf".to_owned()),
+        false => Ok(()),
+    };
+    let float =
+        move |number: f32, out: &mut Vec<u8>| finite(number.is_infinite()).map(|()| write::float(number, options, out));
+    let boolean = |is_true: bool, out: &mut Vec<u8>| out.extend_from_slice(if is_true { b"true" } else { b"false" });
+    let json = move |text: &str, out: &mut Vec<u8>| {
+        let checked = check(text.as_bytes(), if options.allow_nan { Strictness::Python } else { Strictness::Standard });
+        out.extend_from_slice(text.trim_ascii().as_bytes());
+        checked.map_err(|error| format!("a value in a JSON column is not valid JSON: {error}"))
+    };
+    macro_rules! texts {
+        ($typed:expr) => {
+            match extension {
+                Some(JSON) => with!(it = $typed, each(move |row, out| json(it.value(row), out))),
+                _ => with!(it = $typed, always(move |row, out| write::text(it.value(row), out))),
+            }
+        };
+    }
+    macro_rules! values {
+        ($typed:expr, $write:expr) => {
+            with!(it = $typed, always(move |row, out| $write(it.value(row), out)))
+        };
+    }
+    fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(column: &ArrayRef) -> Cells {
+        with!(it = column.as_primitive::<T>(), always(move |row, out| write::long(it.value(row).into(), out)))
+    }
+    fn decimals<T: DecimalType>(column: &ArrayRef) -> Cells {
+        with!(it = column.as_primitive::<T>(), always(move |row, out| out.extend(it.value_as_string(row).bytes())))
+    }
+    Some(match column.data_type() {
+        Null => always(|_, out| out.extend_from_slice(b"null")),
+        Boolean => values!(column.as_boolean(), boolean),
+        Int8 if extension == Some("arrow.bool8") => {
+            values!(column.as_primitive::<Int8Type>(), |number: i8, out| boolean(number != 0, out))
+        }
+        Int8 => integers::<Int8Type>(column),
+        Int16 => integers::<Int16Type>(column),
+        Int32 => integers::<Int32Type>(column),
+        Int64 => Cells::Integers(column.as_primitive::<Int64Type>().values().clone()),
+        UInt8 => integers::<UInt8Type>(column),
+        UInt16 => integers::<UInt16Type>(column),
+        UInt32 => integers::<UInt32Type>(column),
+        UInt64 => values!(column.as_primitive::<UInt64Type>(), |number: u64, out| write::integer(number.into(), out)),
+        Float16 => {
+            with!(it = column.as_primitive::<Float16Type>(), each(move |row, out| float(it.value(row).into(), out)))
+        }
+        Float32 => with!(it = column.as_primitive::<Float32Type>(), each(move |row, out| float(it.value(row), out))),
+        Float64 => {
+            let numbers = column.as_primitive::<Float64Type>().values().clone();
+            each(move |row, out| finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out)))
+        }
+        Decimal32(..) => decimals::<Decimal32Type>(column),
+        Decimal64(..) => decimals::<Decimal64Type>(column),
+        Decimal128(..) => decimals::<Decimal128Type>(column),
+        Decimal256(..) => decimals::<Decimal256Type>(column),
+        Utf8 => texts!(column.as_string::<i32>()),
+        LargeUtf8 => texts!(column.as_string::<i64>()),
+        Utf8View => texts!(column.as_string_view()),
+        FixedSizeBinary(16) if extension == Some(UUID) => values!(column.as_fixed_size_binary(), write::uuid),
+        FixedSizeBinary(_) => values!(column.as_fixed_size_binary(), write::bytes),
+        Binary => values!(column.as_binary::<i32>(), write::bytes),
+        LargeBinary => values!(column.as_binary::<i64>(), write::bytes),
+        BinaryView => values!(column.as_binary_view(), write::bytes),
+        _ => return None,
+    })
+}
+
+fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
+    let (kind, data) = (column.data_type().clone(), column.to_data());
+    let unit = match kind {
+        DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) => {
+            unit
+        }
+        DataType::Interval(_) => {
+            let shown =
+                with!(it = column, move |row| array_value_to_string(&it, row).map_err(|error| error.to_string()));
+            return Some(each(move |row, out| shown(row).map(|text| write::text(&text, out))));
+        }
+        _ => TimeUnit::Millisecond,
+    };
+    let (is_short, per_second) = (kind.primitive_width()? == 4, per_second(unit));
+    Some(each(move |row, out| {
+        let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
+        let nanos = 1_000_000_000 / per_second;
+        let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos) as u32);
+        let written = match &kind {
+            DataType::Date32 => time::date(number, out),
+            DataType::Time32(_) | DataType::Time64(_) => time::time_of_day(parts, style, out),
+            DataType::Duration(_) => {
+                time::duration(i128::from(number) * i128::from(nanos), style, out);
+                Some(())
+            }
+            kind => time::moment(parts, matches!(kind, DataType::Timestamp(_, Some(_))), style, out),
+        };
+        written.ok_or_else(|| format!("could not write a time as JSON: {number} is out of range for {kind}"))
+    }))
+}
+
+fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
+    let inner = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
+    macro_rules! lists {
+        ($item:expr, $typed:expr, $length:ident) => {{
+            let (lists, items) = ($typed.clone(), inner($item, $typed.values())?);
+            each(move |row, out| {
+                let start = lists.value_offsets()[row].as_usize();
+                separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |at, out| items.write(at, out))
+            })
+        }};
+    }
+    Some(match column.data_type() {
+        DataType::List(item) => lists!(item, column.as_list::<i32>(), value_length),
+        DataType::LargeList(item) => lists!(item, column.as_list::<i64>(), value_length),
+        DataType::ListView(item) => lists!(item, column.as_list_view::<i32>(), value_size),
+        DataType::LargeListView(item) => lists!(item, column.as_list_view::<i64>(), value_size),
+        DataType::FixedSizeList(item, size) => {
+            let (items, size) = (inner(item, column.as_fixed_size_list().values())?, size.as_usize());
+            each(move |row, out| separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out)))
+        }
+        DataType::Struct(fields) => {
+            let objects = Objects::new(fields, column.as_struct().columns(), format)?;
+            each(move |row, out| objects.write(row, out))
+        }
+        DataType::Map(..) => {
+            let (map, ends) = (column.as_map(), column.as_map().offsets().clone());
+            let pair = map.entries().fields();
+            let (keys, values) = (inner(pair.first()?, map.keys())?, inner(pair.get(1)?, map.values())?);
+            each(move |row, out| {
+                separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |at, out| {
+                    let start = out.len();
+                    keys.write(at, out)?;
+                    write::end_name(start, out);
+                    values.write(at, out)
+                })
+            })
+        }
+        DataType::Union(fields, _) => {
+            let (union, mut children) = (column.as_union().clone(), Vec::new());
+            for (id, field) in fields.iter() {
+                children.resize_with(children.len().max(id.as_usize() + 1), || None);
+                children[id.as_usize()] = Some(inner(field, union.child(id))?);
+            }
+            each(move |row, out| match children.get(union.type_id(row).as_usize()) {
+                Some(Some(child)) => child.write(union.value_offset(row), out),
+                _ => Err("a cell of a union has none of its types".to_owned()),
+            })
+        }
+        _ => return None,
+    })
+}
+
+/// Appends parts between brackets, with commas.
+#[inline]
+fn separated(
+    [open, close]: [u8; 2],
+    parts: std::ops::Range<usize>,
+    out: &mut Vec<u8>,
+    write: impl Fn(usize, &mut Vec<u8>) -> Written,
+) -> Written {
+    out.push(open);
+    for at in parts.clone() {
+        if at > parts.start {
+            out.push(b',');
+        }
+        write(at, out)?;
+    }
+    out.push(close);
+    Ok(())
 }

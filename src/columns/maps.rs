@@ -13,7 +13,7 @@ use arrow_select::filter::filter;
 const MANY: usize = 16;
 
 /// Returns the maps with only the last entry of each key, which is the one that counts in Avro, Protobuf and JSON.
-pub(crate) fn with_unique_keys(maps: MapArray) -> Result<MapArray, ArrowError> {
+pub fn with_unique_keys(maps: MapArray) -> Result<MapArray, ArrowError> {
     let DataType::Map(entry, sorted) = maps.data_type() else { return Ok(maps) };
     if maps.offsets().lengths().all(|length| length < 2) {
         return Ok(maps);

@@ -44,23 +44,23 @@ fn nine_decimals(text: &str) -> bool {
 }
 
 /// Parses a timestamp like `2013-01-01T05:00:00Z`.
-pub(super) fn timestamp(text: &str, unit: TimeUnit, utc: &Tz) -> Option<i64> {
+pub(crate) fn timestamp(text: &str, unit: TimeUnit, utc: &Tz) -> Option<i64> {
     exactly(moment(text, utc)?, nanos(unit))
 }
 
 /// Parses a date as days since 1970; returns `None` if it has a time of day.
-pub(super) fn days(text: &str, utc: &Tz) -> Option<i32> {
+pub(crate) fn days(text: &str, utc: &Tz) -> Option<i32> {
     exactly(moment(text, utc)?, 86_400 * NANOS)?.try_into().ok()
 }
 
 /// Parses a time of day like `05:15:00.5`.
-pub(super) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
+pub(crate) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
     let time = string_to_time_nanoseconds(text).ok().filter(|_| nine_decimals(text))?;
     exactly(time.into(), nanos(unit))
 }
 
 /// Parses a duration in ISO 8601: `PT1.5S`, `-P1DT2H`. Years and months have no fixed length, so they are not accepted.
-pub(super) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
+pub(crate) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
     exactly(datetime::parse_duration_nanos(text)?, nanos(unit))
 }
 

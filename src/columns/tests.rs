@@ -1,9 +1,14 @@
 //! JSON values as columns: each value is decoded as it was sent, or reported.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type, UInt64Type};
-use arrow_schema::{DataType, Field, TimeUnit};
+use arrow_schema::{DataType, Field, Fields, Schema, TimeUnit};
 use proptest::prelude::*;
+use strandline_json::number;
 
 use super::*;
 
@@ -12,7 +17,7 @@ fn decode(schema: Schema, values: &[Option<&str>]) -> DecodedJson {
 }
 
 fn decode_as(schema: Schema, inferred: Inferred, values: &[Option<&str>]) -> DecodedJson {
-    let mut builder = JsonBuilder::new(Arc::new(schema), inferred);
+    let mut builder = JsonBuilder::new(&schema, inferred);
     values.iter().for_each(|value| builder.push(value.map(str::as_bytes)));
     builder.finish().unwrap()
 }
@@ -27,7 +32,7 @@ fn described(reason: &Reason) -> String {
 fn infer<'a>(values: impl IntoIterator<Item = &'a str>) -> Schema {
     let mut inference = Inference::new([].into_iter());
     values.into_iter().for_each(|value| inference.push(value.as_bytes()));
-    inference.finish().unwrap()
+    inference.finish(0, &Fields::empty()).unwrap().0
 }
 
 fn one(data_type: DataType) -> Schema {
@@ -73,17 +78,17 @@ fn any_value() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Decodes values with the decoder of plain objects or without it. Returns all results as text, because NaN differs from itself.
-fn results(schema: &SchemaRef, inferred: Inferred, values: &[String], is_plain: bool) -> String {
-    let mut builder = JsonBuilder::new(schema.clone(), inferred);
-    assert!(builder.plain.is_some());
-    if !is_plain {
-        builder.plain = None;
-    }
-    values.iter().for_each(|value| builder.push(Some(value.as_bytes())));
-    let decoded = builder.finish().unwrap();
-    let bad: Vec<_> = decoded.bad.iter().map(|bad| (bad.row, described(&bad.reason))).collect();
-    format!("{:?}", (decoded.columns, bad, decoded.left_out))
+/// Returns each row as JSON, with its problems.
+fn results(schema: &Schema, inferred: Inferred, values: &[String]) -> Vec<String> {
+    let decoded = decode_as(schema.clone(), inferred, &values.iter().map(|value| Some(&**value)).collect::<Vec<_>>());
+    let format = encoder::Format::from(strandline_json::write::Style::Value);
+    let objects = encoder::Objects::new(schema.fields(), &decoded.columns, format).unwrap();
+    let shown = |row| {
+        let (mut out, bad) = (Vec::new(), decoded.bad.iter().filter(|bad| bad.row == row));
+        objects.write(row, &mut out).unwrap();
+        format!("{} {:?}", String::from_utf8(out).unwrap(), bad.map(|bad| described(&bad.reason)).collect::<Vec<_>>())
+    };
+    (0..values.len()).map(shown).collect()
 }
 
 /// Structs of one to three fields, nested with lists.
@@ -161,44 +166,16 @@ proptest! {
     }
 }
 
-#[test]
-fn nested_objects_need_no_tape() {
-    let value = r#"{"user": {"name": "a", "visits": [{"at": 1}, null]}, "tags": [["x"], []]}"#;
-    let mut builder = JsonBuilder::new(Arc::new(infer([value])), Inferred::Fields);
-    assert!(builder.push_plain(value.as_bytes()));
-}
-
 proptest! {
     #[test]
-    fn nested_plain_objects_are_decoded_like_all_others(
+    fn a_row_does_not_depend_on_the_rows_before_it(
         (kind, values) in any_struct().prop_flat_map(|kind| (Just(kind.clone()), prop::collection::vec(value_of(&kind), 0..10))),
         inferred in prop::sample::select(vec![Inferred::No, Inferred::Types, Inferred::Fields]),
     ) {
         let DataType::Struct(fields) = kind else { unreachable!() };
-        let schema = Arc::new(Schema::new(fields));
-        prop_assert_eq!(results(&schema, inferred, &values, true), results(&schema, inferred, &values, false));
-    }
-
-    #[test]
-    fn plain_objects_are_decoded_like_all_others(
-        rows in prop::collection::vec(
-            (prop::collection::vec(("[a-dé]", any_value()), 0..6), "[ \n]?", "[ ,}x]{0,2}"),
-            0..20,
-        ),
-        kinds in prop::collection::vec(0usize..5, 1..5),
-        inferred in prop::sample::select(vec![Inferred::No, Inferred::Types, Inferred::Fields]),
-    ) {
-        let types = [DataType::Int64, DataType::Float64, DataType::Utf8, DataType::Boolean, DataType::Null];
-        let names = ["a", "b", "c", "é"];
-        let fields = kinds.iter().zip(names).map(|(kind, name)| Field::new(name, types[*kind].clone(), true));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let values = rows.iter().map(|(fields, space, end)| {
-            let fields: Vec<_> = fields.iter().map(|(name, value)| format!("{space}\"{name}\"{space}:{space}{value}")).collect();
-            // Most objects are whole.
-            format!("{{{}}}{}", fields.join(","), if end.len() > 1 { end } else { "" })
-        });
-        let values: Vec<String> = values.collect();
-        prop_assert_eq!(results(&schema, inferred, &values, true), results(&schema, inferred, &values, false));
+        let schema = Schema::new(fields);
+        let alone: Vec<String> = values.chunks(1).flat_map(|value| results(&schema, inferred, value)).collect();
+        prop_assert_eq!(results(&schema, inferred, &values), alone);
     }
 }
 
@@ -259,17 +236,21 @@ fn unsupported_column_types_are_refused_before_reading() {
 }
 
 #[test]
-fn row_numbers_continue_across_pieces() {
-    let bad = [0, 5, PIECE_ROWS - 1, PIECE_ROWS, 3 * PIECE_ROWS + 7];
-    let values: Vec<String> = (0..3 * PIECE_ROWS + 9)
-        .map(|row| if bad.contains(&row) { "{".to_owned() } else { format!("{{\"a\": {row}}}") })
-        .collect();
-    let decoded = decode(one(DataType::Int64), &values.iter().map(|value| Some(&**value)).collect::<Vec<_>>());
-    assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), bad);
-    assert!(decoded.bad.iter().all(|bad| bad.bytes == b"{"));
-    let column = decoded.columns[0].as_primitive::<Int64Type>();
-    let expected = (0..values.len()).map(|row| (!bad.contains(&row)).then_some(row as i64));
-    assert!(column.iter().eq(expected));
+fn a_value_without_a_cell_that_cannot_be_null_has_no_row() {
+    let schema = one(DataType::Struct(vec![Field::new("b", DataType::Int64, false)].into()));
+    let decoded = decode(schema, &[r#"{"a":{"b":1}}"#, r#"{"a":{}}"#, r#"{"a":{"b":"x"}}"#, "{}"].map(Some));
+    assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(decoded.columns[0].null_count(), 3);
+}
+
+#[test]
+fn an_object_is_text_if_its_struct_would_be_large_and_nearly_empty() {
+    for (names, rows, is_text) in [(500, 1_000, false), (500, 1_000_000, true), (20, 1_000_000, false)] {
+        let mut inference = Inference::default();
+        (0..1_000).for_each(|row| inference.push(format!("{{\"a\":{{\"id{}\":1}}}}", row % names).as_bytes()));
+        let (schema, _) = inference.finish(rows, &Fields::empty()).unwrap();
+        assert_eq!(*schema.field(0).data_type() == DataType::Utf8, is_text, "{names} {rows}");
+    }
 }
 
 #[test]
@@ -315,10 +296,10 @@ fn an_inferred_type_holds_every_value() {
         assert_eq!(kind_of(values), expected, "{values:?}");
     }
     // An object that is really a map.
-    let names: Vec<String> = (0..kind::MANY_FIELDS + 1).map(|n| format!("{{\"user{n}\":{n}}}")).collect();
+    let names: Vec<String> = (0..infer::MANY_FIELDS + 1).map(|n| format!("{{\"user{n}\":{n}}}")).collect();
     assert_eq!(kind_of(&names.iter().map(String::as_str).collect::<Vec<_>>()), "Utf8");
     // One that is really a wide table.
-    let wide: Vec<String> = (0..kind::MANY_FIELDS + 1).map(|n| format!("\"gene{n}\":{n}")).collect();
+    let wide: Vec<String> = (0..infer::MANY_FIELDS + 1).map(|n| format!("\"gene{n}\":{n}")).collect();
     assert!(kind_of(&[&format!("{{{}}}", wide.join(",")), "{\"gene7\":1.5}"]).starts_with("Struct(\"gene0\": Int64"));
     let deep = format!("{}1{}", "[".repeat(10_000), "]".repeat(10_000));
     assert!(kind_of(&[&deep]).contains("List(Utf8)"));
@@ -358,6 +339,21 @@ fn a_given_schema_gets_exact_values_or_errors() {
         (DataType::Binary, "\"+0ff\"", false),
         (words, "\"UA\"", true),
         (DataType::Boolean, "1", false),
+        (DataType::Float16, "0.5", true),
+        (DataType::Utf8View, "7", true),
+        (DataType::BinaryView, "\"00\"", true),
+        (DataType::new_large_list(DataType::Int8, true), "[1,]", true),
+        (DataType::ListView(types::field("item", DataType::Int8)), "[1]", true),
+        (types::map(DataType::Int8, DataType::Utf8), "{\"1\":2}", true),
+        (types::map(DataType::Utf8, DataType::Utf8), "[]", false),
+        (
+            DataType::RunEndEncoded(
+                Field::new("run_ends", DataType::Int32, false).into(),
+                types::field("values", DataType::Int8),
+            ),
+            "1",
+            true,
+        ),
         (DataType::Utf8, "{ \"b\": [1.50, \"\\n\"] }", true),
         (DataType::FixedSizeList(Arc::new(Field::new("item", DataType::Int64, true)), 2), "[1,2]", true),
         (DataType::FixedSizeList(Arc::new(Field::new("item", DataType::Int64, true)), 2), "[1]", false),
@@ -365,7 +361,7 @@ fn a_given_schema_gets_exact_values_or_errors() {
         let decoded = decode(one(kind.clone()), &[Some(&format!("{{\"a\":{value}}}")), Some("{}")]);
         assert_eq!(decoded.columns[0].data_type(), &kind);
         assert_eq!((decoded.bad.len(), decoded.columns[0].is_valid(0)), (usize::from(!exact), exact), "{kind} {value}");
-        assert!(decoded.columns[0].is_null(1));
+        assert!(decoded.columns[0].logical_nulls().unwrap().is_null(1));
         decoded.columns[0].to_data().validate_full().unwrap();
     }
 }
@@ -405,7 +401,7 @@ fn a_text_in_another_encoding_is_null_alone() {
     ];
     let mut inference = Inference::new([].into_iter());
     values.iter().for_each(|value| inference.push(value));
-    let mut builder = JsonBuilder::new(Arc::new(inference.finish().unwrap()), Inferred::Fields);
+    let mut builder = JsonBuilder::new(&inference.finish(0, &Fields::empty()).unwrap().0, Inferred::Fields);
     values.iter().for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish().unwrap();
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[1, 2, 3]);
@@ -428,8 +424,6 @@ fn byte_order_marks_nan_and_infinity_are_read() {
     let read: Vec<Option<f64>> = decoded.columns[0].as_primitive::<Float64Type>().iter().collect();
     assert_eq!(format!("{read:?}"), "[Some(1.0), Some(NaN), Some(-inf), None, Some(2.0)]");
     assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [3]);
-    // The same number is rejected in a value without replacements.
-    assert_eq!(decode(one(DataType::Float64), &[Some("{\"a\":-+1}")]).bad.len(), 1);
     let text = decode(one(DataType::Utf8), &values.map(Some));
     assert_eq!(text.columns[0].as_string::<i32>().value(1), "NaN");
 }
@@ -468,10 +462,10 @@ impl Json {
         match (column.data_type(), self) {
             (DataType::Boolean, Json::Bool(value)) => column.as_boolean().value(row) == *value,
             (DataType::Int64, Json::Number(digits)) => {
-                number::integer(digits) == Some(column.as_primitive::<Int64Type>().value(row).into())
+                number::integer(digits.as_bytes()) == Some(column.as_primitive::<Int64Type>().value(row).into())
             }
             (DataType::UInt64, Json::Number(digits)) => {
-                number::integer(digits) == Some(column.as_primitive::<UInt64Type>().value(row).into())
+                number::integer(digits.as_bytes()) == Some(column.as_primitive::<UInt64Type>().value(row).into())
             }
             (DataType::Float64, Json::Number(digits)) => {
                 let value = column.as_primitive::<Float64Type>().value(row);

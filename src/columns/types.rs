@@ -24,7 +24,7 @@ use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 use crate::modes::Binary;
 
 /// The largest precision of a decimal with 128 bits.
-pub(super) const MAX_DIGITS: u8 = 38;
+pub const MAX_DIGITS: u8 = 38;
 
 /// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
 const MAX_DEPTH: usize = 58;
@@ -34,7 +34,7 @@ const RECURSION: usize = 100;
 
 /// The types around the one whose column is being made. A type within itself has no end, and types that each contain
 /// several others can have very many columns: both become text.
-pub(super) struct Around<T> {
+pub struct Around<T> {
     types: Vec<T>,
     seen: HashSet<T>,
     depth: usize,
@@ -42,12 +42,14 @@ pub(super) struct Around<T> {
 }
 
 impl<T: Eq + Hash + Copy> Around<T> {
-    pub(super) fn new() -> Around<T> {
+    /// Creates it for the top of a schema.
+    #[allow(clippy::new_without_default)]
+    pub fn new() -> Around<T> {
         Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
     }
 
     /// Returns the column that `make` makes for a type with this many fields.
-    pub(super) fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+    pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
         if self.types.contains(&id) {
             self.left = self.left.saturating_sub(RECURSION);
             return DataType::Utf8;
@@ -63,7 +65,7 @@ impl<T: Eq + Hash + Copy> Around<T> {
     }
 
     /// Returns the column that `make` makes for a type that takes this many levels in Arrow.
-    pub(super) fn inside(&mut self, levels: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+    pub fn inside(&mut self, levels: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
         if self.depth + levels > MAX_DEPTH {
             return DataType::Utf8;
         }
@@ -75,17 +77,17 @@ impl<T: Eq + Hash + Copy> Around<T> {
 }
 
 /// Returns a field with a note in its metadata about what it holds.
-pub(super) fn marked(name: &str, kind: DataType, key: &str, note: &str) -> FieldRef {
+pub fn marked(name: &str, kind: DataType, key: &str, note: &str) -> FieldRef {
     Arc::new(Field::new(name, kind, true).with_metadata(HashMap::from([(key.to_owned(), note.to_owned())])))
 }
 
 /// Returns the same field with another type.
-pub(super) fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
+pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
 /// Returns the same type with `change` applied to the fields directly within it, each with its index.
-pub(super) fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
+pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
     match kind {
         DataType::List(item) => DataType::List(retyped(item, change(0, item))),
         DataType::Struct(fields) => {
@@ -99,7 +101,7 @@ pub(super) fn with_children(kind: &DataType, mut change: impl FnMut(usize, &Fiel
 }
 
 /// Returns the type for a column that has a value which this type cannot hold. Text holds every value.
-pub(super) fn wider(kind: &DataType) -> DataType {
+pub fn wider(kind: &DataType) -> DataType {
     match kind {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
@@ -112,7 +114,7 @@ pub(super) fn wider(kind: &DataType) -> DataType {
 const DAYS: RangeInclusive<i64> = -91_310_625..=91_310_625;
 
 /// Returns the numbers that a column of dates or timestamps may have; all numbers for another type.
-pub(crate) fn range_of(kind: &DataType) -> RangeInclusive<i64> {
+pub fn range_of(kind: &DataType) -> RangeInclusive<i64> {
     match kind {
         DataType::Date32 => DAYS,
         // For pandas the smallest number means a missing time.
@@ -126,10 +128,10 @@ pub(crate) fn range_of(kind: &DataType) -> RangeInclusive<i64> {
 }
 
 /// The indexes that lead from a table to a column within others.
-pub(super) type Path = Vec<usize>;
+pub type Path = Vec<usize>;
 
 /// Returns the fields with `wider` applied to the columns at these paths.
-pub(super) fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
+pub fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
     fn at(kind: &DataType, path: &mut Path, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> DataType {
         if paths.contains(path) {
             return wider(kind);
@@ -146,17 +148,17 @@ pub(super) fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&Da
 }
 
 /// Returns the index of each field by its name.
-pub(super) fn by_name(fields: &Fields) -> HashMap<&str, usize> {
+pub fn by_name(fields: &Fields) -> HashMap<&str, usize> {
     fields.iter().map(|field| field.name().as_str()).zip(0..).collect()
 }
 
 /// Returns a field of a table: any value may lack it.
-pub(super) fn field(name: &str, kind: DataType) -> FieldRef {
+pub fn field(name: &str, kind: DataType) -> FieldRef {
     Arc::new(Field::new(name, kind, true))
 }
 
 /// Returns the value type of a dictionary or run-end encoded type.
-pub(crate) fn flat(kind: &DataType) -> DataType {
+pub fn flat(kind: &DataType) -> DataType {
     match kind {
         DataType::Dictionary(_, value) => flat(value),
         DataType::RunEndEncoded(_, value) => flat(value.data_type()),
@@ -164,24 +166,40 @@ pub(crate) fn flat(kind: &DataType) -> DataType {
     }
 }
 
+/// Returns the field of the items, if a type is a list.
+pub fn item_of(kind: &DataType) -> Option<&FieldRef> {
+    use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
+    match kind {
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => Some(item),
+        _ => None,
+    }
+}
+
+/// Returns the types of the keys and the values, if a type is a map.
+pub fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
+    let DataType::Map(entry, _) = kind else { return None };
+    let DataType::Struct(pair) = entry.data_type() else { return None };
+    Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
+}
+
 /// Returns the type of a list.
-pub(super) fn list(item: DataType) -> DataType {
+pub fn list(item: DataType) -> DataType {
     DataType::List(field("item", item))
 }
 
 /// Returns the type of a map.
-pub(super) fn map(key: DataType, value: DataType) -> DataType {
+pub fn map(key: DataType, value: DataType) -> DataType {
     let pair: Fields = vec![Arc::new(Field::new("key", key, false)), field("value", value)].into();
     DataType::Map(Arc::new(Field::new("entries", DataType::Struct(pair), false)), false)
 }
 
 /// Returns the type of texts that repeat.
-pub(super) fn names() -> DataType {
+pub fn names() -> DataType {
     DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
 }
 
 /// Returns the type that takes the values of both.
-pub(super) fn joined(one: &DataType, other: &DataType) -> DataType {
+pub fn joined(one: &DataType, other: &DataType) -> DataType {
     join(one, other, false)
 }
 
@@ -212,10 +230,10 @@ fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
             kind.clone()
         }
         (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
-            Timestamp(finer(*one, *other), zone.clone())
+            Timestamp(*one.max(other), zone.clone())
         }
         (Time32(_), kind @ Time64(_)) | (kind @ Time64(_), Time32(_)) => kind.clone(),
-        (Time64(one), Time64(other)) => Time64(finer(*one, *other)),
+        (Time64(one), Time64(other)) => Time64(*one.max(other)),
         (Decimal128(p, s), Decimal128(q, t)) => {
             let scale = *s.max(t);
             let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
@@ -241,17 +259,17 @@ fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
 }
 
 /// Returns the fields of both, those of `one` first.
-pub(super) fn joined_fields(one: &Fields, other: &Fields) -> Fields {
+pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
     join_fields(one, other, false)
 }
 
 /// Returns the fields of both like [`joined_fields`]; with `is_protobuf`, also by the rules for Protobuf.
-pub(super) fn join_fields(one: &Fields, other: &Fields, is_protobuf: bool) -> Fields {
+pub fn join_fields(one: &Fields, other: &Fields, is_protobuf: bool) -> Fields {
     merge_fields(one, other, |one, other| join(one, other, is_protobuf))
 }
 
 /// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
-pub(super) fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
+pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
     let (mut fields, known) = (one.to_vec(), by_name(one));
     for new in other {
         match known.get(new.name().as_str()) {
@@ -262,14 +280,8 @@ pub(super) fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataTyp
     fields.into()
 }
 
-fn finer(one: TimeUnit, other: TimeUnit) -> TimeUnit {
-    let order = [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond];
-    let place = |unit| order.iter().position(|known| *known == unit).unwrap_or(0);
-    order[place(one).max(place(other))]
-}
-
 /// Returns how many of a unit a second has.
-pub(super) fn per_second(unit: TimeUnit) -> i64 {
+pub fn per_second(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1,
         TimeUnit::Millisecond => 1_000,
@@ -280,7 +292,7 @@ pub(super) fn per_second(unit: TimeUnit) -> i64 {
 
 /// Returns the same type with texts and bytes in this memory layout. The texts of dictionaries stay as they are, and there
 /// are no views within lists, maps and structs, because pandas cannot use them.
-pub(crate) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
+pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
     let within = if binary == Binary::View { Binary::Small } else { binary };
     let inner = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(laid_out(field.data_type(), within)));
     match kind {
@@ -294,7 +306,7 @@ pub(crate) fn laid_out(kind: &DataType, binary: Binary) -> DataType {
 }
 
 /// Returns the type in which JSON is read for a column, before it is cast.
-pub(super) fn of_json(kind: &DataType) -> DataType {
+pub fn of_json(kind: &DataType) -> DataType {
     match kind {
         // The decoder of plain objects has only this type of text.
         DataType::Dictionary(..) | DataType::Utf8View => DataType::Utf8,
@@ -304,7 +316,7 @@ pub(super) fn of_json(kind: &DataType) -> DataType {
 
 /// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items, and a
 /// map is returned for everything within it.
-pub(super) fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
+pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
     let (mut kind, mut rest, mut path) = (DataType::Struct(fields.clone()), format!(".{name}"), Path::new());
     loop {
         let (index, inner) = match &kind {
@@ -347,6 +359,22 @@ mod tests {
         ] {
             assert_eq!(joined(&one, &other), expected, "{one} {other}");
             assert_eq!(joined(&other, &one), expected, "{other} {one}");
+        }
+    }
+
+    #[test]
+    fn a_join_is_symmetric_and_takes_both_types_again() {
+        use DataType::*;
+        let time = |unit| Timestamp(unit, None);
+        let single =
+            [Null, Boolean, Int32, Int64, UInt32, Float32, Float64, Utf8, Date32, Decimal128(9, 2), Decimal128(5, 4)];
+        let single = single.into_iter().chain([time(TimeUnit::Millisecond), time(TimeUnit::Nanosecond), names()]);
+        let record = |kind| Struct(vec![field("a", kind)].into());
+        let all: Vec<_> =
+            single.flat_map(|it| [list(it.clone()), map(Utf8, it.clone()), record(it.clone()), it]).collect();
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            let both = joined(one, other);
+            assert_eq!([&joined(other, one), &joined(&both, one), &joined(&both, &Null)], [&both; 3], "{one} {other}");
         }
     }
 

@@ -4,7 +4,7 @@
 //! bit more than 1 in another. Other cells of its column decide, or other columns of the file; if none does, it stays
 //! text.
 
-use crate::json::is_number;
+use strandline_json::number::is_number;
 
 /// A decimal sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Decimal {
     }
 
     /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
-    pub(super) fn number(self, cell: &str) -> Option<String> {
+    pub(crate) fn number(self, cell: &str) -> Option<String> {
         let (decimal, thousands) = self.signs();
         // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
         let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
@@ -59,16 +59,16 @@ const MISSING: [&str; 22] = [
 
 /// A cell that does not fit the others of its column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Odd {
+pub(crate) struct Odd {
     /// The index of its row.
-    pub(super) row: u64,
-    pub(super) line: u64,
-    pub(super) cell: String,
+    pub(crate) row: u64,
+    pub(crate) line: u64,
+    pub(crate) cell: String,
 }
 
 /// The properties of a column's cells so far. Empty cells do not count.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Seen {
+pub(crate) struct Seen {
     /// The number of cells, without the missing ones.
     cells: u64,
     /// The cells that are no numbers, and the first of them.
@@ -85,19 +85,19 @@ pub(super) struct Seen {
     no_point: bool,
     no_comma: bool,
     /// A number whose value depends on the decimal sign.
-    pub(super) unclear: Option<String>,
+    pub(crate) unclear: Option<String>,
 }
 
 /// The type of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Type {
+pub(crate) enum Type {
     Text,
     Boolean,
     Number(Decimal),
 }
 
 /// Parses `true` and `false` as programs and spreadsheets write them.
-pub(super) fn boolean(cell: &str) -> Option<bool> {
+pub(crate) fn boolean(cell: &str) -> Option<bool> {
     match cell {
         "true" | "True" | "TRUE" => Some(true),
         "false" | "False" | "FALSE" => Some(false),
@@ -106,7 +106,7 @@ pub(super) fn boolean(cell: &str) -> Option<bool> {
 }
 
 /// Returns whether programs write this cell where a number is missing.
-pub(super) fn is_missing(cell: &str) -> bool {
+pub(crate) fn is_missing(cell: &str) -> bool {
     MISSING.contains(&cell)
 }
 
@@ -117,7 +117,7 @@ fn has_digit(cell: &str) -> bool {
 
 impl Seen {
     /// Adds a cell. Returns whether it may be odd, because it has no digit at its beginning.
-    pub(super) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
+    pub(crate) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
         let odd = || Odd { row, line, cell: cell.to_owned() };
         if is_missing(cell) {
             self.missing += 1;
@@ -149,18 +149,18 @@ impl Seen {
     }
 
     /// Returns whether a cell is a word in a column where several cells begin with digits, and few do not.
-    pub(super) fn is_odd(&self, cell: &str) -> bool {
+    pub(crate) fn is_odd(&self, cell: &str) -> bool {
         let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
         has_digits && !cell.is_empty() && !has_digit(cell) && !is_missing(cell)
     }
 
     /// Returns the number of cells that do not begin with a digit.
-    pub(super) fn words(&self) -> u64 {
+    pub(crate) fn words(&self) -> u64 {
         self.words
     }
 
     /// Removes a cell of a row that is no record.
-    pub(super) fn remove(&mut self, cell: &str, row: u64) {
+    pub(crate) fn remove(&mut self, cell: &str, row: u64) {
         if cell.is_empty() {
             return;
         }
@@ -176,7 +176,7 @@ impl Seen {
     }
 
     /// Returns the decimal sign that the cells reveal, if they do.
-    pub(super) fn decimal(&self) -> Option<Decimal> {
+    pub(crate) fn decimal(&self) -> Option<Decimal> {
         match (self.texts > 0, self.no_point, self.no_comma) {
             (false, false, true) => Some(Decimal::Point),
             (false, true, false) => Some(Decimal::Comma),
@@ -186,7 +186,7 @@ impl Seen {
 
     /// Returns the type of the column. `given` is the user's decimal sign, and `file` the one that the other columns
     /// reveal. Returns `None` if the type depends on a sign that is not known.
-    pub(super) fn kind(&self, given: Option<Decimal>, file: Option<Decimal>) -> Option<Type> {
+    pub(crate) fn kind(&self, given: Option<Decimal>, file: Option<Decimal>) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
         if self.cells == 0 || (self.texts > 0 && !is_boolean) || (self.no_point && self.no_comma) {
             return Some(Type::Text);
@@ -208,12 +208,12 @@ impl Seen {
     }
 
     /// Returns the first missing cell, and the number of others.
-    pub(super) fn missing(&self) -> Option<(&Odd, u64)> {
+    pub(crate) fn missing(&self) -> Option<(&Odd, u64)> {
         Some((self.first_missing.first()?, self.missing - 1))
     }
 
     /// Returns the cell because of which a column of numbers is text: a few are no numbers.
-    pub(super) fn exception(&self) -> Option<&Odd> {
+    pub(crate) fn exception(&self) -> Option<&Odd> {
         let is_rare = self.texts <= MAX_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
         self.first_texts.first().filter(|_| is_rare)
     }

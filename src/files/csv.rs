@@ -1,9 +1,9 @@
 //! Tables of cells: CSV, and the variants that spreadsheets write.
 //!
 //! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column has numbers only if all its cells are numbers,
-//! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. A
-//! row of empty cells is skipped. Rows that are no records are skipped with a notice: a title above the names, units below
-//! them, and totals and remarks at the end.
+//! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. Rows
+//! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, and totals
+//! and remarks at the end.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::io::{Chain, Cursor, Read};
 
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
+use strandline_json::{raw, write};
 
 use super::Pairs;
 pub use super::cells::Decimal;
@@ -66,8 +67,14 @@ struct Rows<R> {
     taken: u64,
     record: csv::StringRecord,
     line: u64,
+    /// The line after the row.
+    next_line: u64,
     /// Whether `next` must return the same row again.
     again: bool,
+    /// The number of columns, once the names are read.
+    columns: usize,
+    /// The first line of the rows without values that were skipped since then, and their number.
+    empty: Option<(u64, u64)>,
 }
 
 impl<R: Read> Rows<R> {
@@ -98,7 +105,18 @@ impl<R: Read> Rows<R> {
             .trim(trim)
             // The last row ends with its line, too, so that lines can be counted.
             .from_reader(Unpadded::new(Cursor::new(beginning).chain(source).chain(&b"\n"[..]), separator));
-        Ok(Rows { reader, separator, width, taken, record: csv::StringRecord::new(), line: 0, again: false })
+        Ok(Rows {
+            reader,
+            separator,
+            width,
+            taken,
+            record: csv::StringRecord::new(),
+            line: 0,
+            next_line: 0,
+            again: false,
+            columns: 0,
+            empty: None,
+        })
     }
 
     /// Reads the next row with a value. Returns whether there is one.
@@ -110,8 +128,16 @@ impl<R: Read> Rows<R> {
             // The position is before the empty lines that the reader skipped. The row ends with a line, and may have others.
             let inner = self.record.iter().flat_map(str::bytes).filter(|byte| *byte == b'\n').count() as u64;
             self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
-            if self.cells().any(|cell| !cell.is_empty()) {
+            // With one column, an empty line may be a missing value, and `""` certainly is one.
+            if self.columns == 1 && self.line > self.next_line {
+                self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
+            }
+            self.next_line = self.line + inner + 1;
+            if self.cells().any(|cell| !cell.is_empty()) || self.columns == 1 && self.record.len() == 1 {
                 return Ok(true);
+            }
+            if self.columns > 0 && self.record.len() > 1 {
+                self.empty.get_or_insert((self.line, 0)).1 += 1;
             }
         }
         Ok(false)
@@ -201,6 +227,7 @@ impl Csv {
         let mut seen = vec![Seen::default(); names.len()];
         let mut odd = OddRows::default();
         let mut count = 0;
+        rows.columns = names.len();
         while rows.next()? {
             rows.check(names.len())?;
             let mut is_odd = false;
@@ -218,6 +245,10 @@ impl Csv {
                 odd.add(count, rows.line, rows.cells());
             }
             count += 1;
+        }
+        if let Some((line, count)) = rows.empty {
+            let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
+            notices.push(format!("line {line}{others} is not sent: it has no values"));
         }
         let is_text = |index: usize| options.text.contains(&names[index]);
         let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
@@ -293,29 +324,28 @@ impl Csv {
         for _ in 0..self.above {
             rows.next()?;
         }
+        rows.columns = self.columns.len();
         Ok(Records { csv: self, rows, row: 0, ended: false })
     }
 
     /// Writes a row as a JSON object.
-    fn write(&self, cells: &csv::StringRecord, json: &mut String) {
+    fn write(&self, cells: &csv::StringRecord, json: &mut Vec<u8>) {
         json.clear();
+        json.push(b'{');
         let columns = self.columns.iter().enumerate().filter_map(|(index, column)| Some((index, column.as_ref()?)));
         for (index, (name, kind)) in columns {
             let cell = cells.get(index).unwrap_or_default();
-            json.push(if json.is_empty() { '{' } else { ',' });
-            json.push_str(&serde_json::Value::from(name.as_str()).to_string());
-            json.push(':');
-            let trimmed = cell.trim();
-            match kind {
-                _ if trimmed.is_empty() => json.push_str("null"),
-                Type::Number(decimal) => json.push_str(decimal.number(trimmed).as_deref().unwrap_or("null")),
-                Type::Boolean => {
-                    json.push_str(boolean(trimmed).map_or("null", |truth| if truth { "true" } else { "false" }));
+            raw::put_name(json, name);
+            match (kind, cell.trim()) {
+                (_, "") => json.extend(b"null"),
+                (Type::Number(decimal), cell) => json.extend(decimal.number(cell).as_deref().unwrap_or("null").bytes()),
+                (Type::Boolean, cell) => {
+                    json.extend(boolean(cell).map_or("null", |truth| if truth { "true" } else { "false" }).bytes());
                 }
-                Type::Text => json.push_str(&serde_json::Value::from(cell).to_string()),
+                (Type::Text, _) => write::text(cell, json),
             }
         }
-        json.push('}');
+        json.push(b'}');
     }
 }
 
@@ -377,7 +407,7 @@ impl<R: Read> Iterator for Records<'_, R> {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut pairs, mut json) = (Pairs::default(), String::new());
+        let (mut pairs, mut json) = (Pairs::default(), Vec::new());
         while !self.ended && !pairs.is_full() {
             match self.rows.next() {
                 Ok(true) => {}
@@ -396,7 +426,7 @@ impl<R: Read> Iterator for Records<'_, R> {
             }
             self.csv.write(&self.rows.record, &mut json);
             let key = self.csv.key.and_then(|key| self.rows.record.get(key)).filter(|key| !key.trim().is_empty());
-            pairs.push(key, &json);
+            pairs.push(key, &String::from_utf8_lossy(&json));
         }
         pairs.take()
     }
@@ -447,7 +477,7 @@ mod tests {
             plain.to_owned(),
             plain.replace('\n', "\r\n"),
             plain.trim_end().to_owned(),
-            format!("{plain}\n,,,\n\n"),
+            format!("{plain}\n \n\n"),
             semicolons.to_owned(),
             semicolons.replace(';', "\t"),
             semicolons.replace(';', "|"),
@@ -474,6 +504,15 @@ mod tests {
         );
         let comma = CsvOptions { decimal: Some(Decimal::Comma), ..CsvOptions::default() };
         assert_eq!(read(text, &comma).unwrap().0[1].1, r#"{"shop":"B","sum":5678,"note":"y"}"#);
+    }
+
+    #[test]
+    fn a_row_without_values_is_sent_or_reported() {
+        assert_eq!(values("a\r\n1\r\n\"\"\r\n2\r\n"), [r#"{"a":1}"#, r#"{"a":null}"#, r#"{"a":2}"#]);
+        for (text, expected) in [("a,b\n1,2\n,\n3,4\n,\n", "line 3 (and 1 more)"), ("a\n1\n\n2\n", "line 3")] {
+            let (records, notices) = read(text, &CsvOptions::default()).unwrap();
+            assert_eq!((records.len(), notices), (2, vec![format!("{expected} is not sent: it has no values")]));
+        }
     }
 
     #[test]

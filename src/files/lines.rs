@@ -1,16 +1,14 @@
 //! JSON objects: one per line, or the elements of one list. Each is sent as it is in the file, on one line.
 
 use std::io::Read;
-use std::sync::Arc;
 
-use arrow_array::cast::AsArray;
-use arrow_array::{Array, RecordBatch};
-use arrow_schema::{ArrowError, DataType, Field, Schema};
+use arrow_array::RecordBatch;
+use arrow_schema::ArrowError;
+use strandline_columns::explained;
+use strandline_json::raw;
 
-use super::Pairs;
-use super::values::Values;
-use crate::json::{JsonBuilder, Reason};
-use crate::schema::Inferred;
+use crate::Pairs;
+use crate::values::{Found, Values};
 
 /// The records of a file of JSON objects.
 pub struct Lines<R> {
@@ -27,32 +25,19 @@ impl<R: Read> Lines<R> {
     }
 
     fn read(&mut self) -> Result<Option<RecordBatch>, String> {
-        let mut found = Vec::new();
-        let field = self.key.iter().map(|key| Field::new(key, DataType::LargeUtf8, true));
-        let mut json = JsonBuilder::new(Arc::new(Schema::new(field.collect::<Vec<_>>())), Inferred::No);
-        while found.len() < super::ROWS
-            && let Some(value) = self.values.next()?
-        {
-            json.push(Some(value.text.as_bytes()));
-            found.push(value);
-        }
-        let decoded = json.finish().map_err(|error| error.to_string())?;
-        let null = found.iter().find(|value| value.text == "null").map(|value| (value.line, "it is null".to_owned()));
-        let bad = decoded.bad.first().map(|bad| {
-            let reason = match &bad.reason {
-                Reason::Value(reason) => reason.clone(),
-                Reason::Field(misfit) => format!("{} = {}", misfit.field, misfit.value),
-            };
-            (found[bad.row].line, reason)
-        });
-        if let Some((line, reason)) = bad.or(null) {
-            return Err(format!("line {line} is not a JSON object: {reason}"));
-        }
-        let keys = decoded.columns.first().map(|keys| keys.as_string::<i64>());
         let mut pairs = Pairs::default();
-        for (row, value) in found.iter().enumerate() {
-            let key = keys.filter(|keys| keys.is_valid(row)).map(|keys| keys.value(row));
-            pairs.push(key, &value.text);
+        while !pairs.is_full()
+            && let Some(Found { line, text }) = self.values.next()?
+        {
+            if !text.starts_with('{') {
+                return Err(format!("line {line} is not a JSON object: {}", explained(text.as_bytes(), String::new())));
+            }
+            let key = self.key.as_ref().and_then(|name| raw::get(&raw::members(text.as_bytes())?, name)).map(|value| {
+                let mut key = Vec::new();
+                raw::put_text(value, &mut key);
+                String::from_utf8_lossy(&key).into_owned()
+            });
+            pairs.push(key.as_deref(), &text);
         }
         pairs.take().transpose().map_err(|error| error.to_string())
     }

@@ -25,21 +25,21 @@ fn is_unit(cell: &str) -> bool {
 
 /// A row that may be no record.
 #[derive(Debug)]
-pub(super) struct OddRow {
-    pub(super) row: u64,
-    pub(super) line: u64,
-    pub(super) cells: Vec<String>,
+pub(crate) struct OddRow {
+    pub(crate) row: u64,
+    pub(crate) line: u64,
+    pub(crate) cells: Vec<String>,
 }
 
 /// The odd rows at the beginning, and the last ones.
 #[derive(Debug, Default)]
-pub(super) struct OddRows {
+pub(crate) struct OddRows {
     first: Vec<OddRow>,
     last: VecDeque<OddRow>,
 }
 
 impl OddRows {
-    pub(super) fn add<'a>(&mut self, row: u64, line: u64, cells: impl Iterator<Item = &'a str>) {
+    pub(crate) fn add<'a>(&mut self, row: u64, line: u64, cells: impl Iterator<Item = &'a str>) {
         let odd = OddRow { row, line, cells: cells.map(str::to_owned).collect() };
         if row < MAX_UNITS as u64 {
             return self.first.push(odd);
@@ -52,7 +52,7 @@ impl OddRows {
 
     /// Returns the rows directly below the names and at the end that are no records, each with a column that shows it.
     /// `is_odd` returns whether a cell is a word in a column of digits.
-    pub(super) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Vec<(OddRow, usize)> {
+    pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Vec<(OddRow, usize)> {
         let OddRows { first, last } = self;
         let label = |row: &OddRow| {
             // A total begins with a word, and so do units.

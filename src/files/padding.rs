@@ -20,7 +20,7 @@ enum State {
 }
 
 /// A table without blanks around its quoted cells.
-pub(super) struct Unpadded<R> {
+pub(crate) struct Unpadded<R> {
     source: R,
     separator: u8,
     input: Vec<u8>,
@@ -30,7 +30,7 @@ pub(super) struct Unpadded<R> {
 }
 
 impl<R: Read> Unpadded<R> {
-    pub(super) fn new(source: R, separator: u8) -> Unpadded<R> {
+    pub(crate) fn new(source: R, separator: u8) -> Unpadded<R> {
         Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart }
     }
 

@@ -1,16 +1,19 @@
 //! Splits a text into its JSON values: one per line, or the elements of one list, also over several lines.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 
-use serde::de::IgnoredAny;
+use strandline_json::{Reader, Strictness};
 
-/// The length from which an incomplete value is checked, because a missing bracket would make the rest of the file part
-/// of it. The next check is at twice the length.
-const CHECKED: usize = 64 << 10;
+/// How many bytes are read at least.
+const BLOCK: usize = 64 << 10;
 
 /// The values of a text in UTF-8.
-pub(super) struct Values<R> {
-    source: BufReader<R>,
+pub(crate) struct Values<R> {
+    source: R,
+    /// Bytes of the source, of which `used` are done.
+    block: Vec<u8>,
+    used: usize,
+    is_at_end: bool,
     /// The line of the next byte, and whether the last byte was a CR, which may end a line alone.
     line: u64,
     after_cr: bool,
@@ -19,145 +22,77 @@ pub(super) struct Values<R> {
 }
 
 /// A value, and the line in which it begins.
-pub(super) struct Found {
-    pub(super) line: u64,
-    pub(super) text: String,
-}
-
-/// The state of the value that is being read.
-#[derive(Default)]
-struct Open {
-    bytes: Vec<u8>,
-    line: u64,
-    /// The number of open brackets.
-    depth: usize,
-    quoted: bool,
-    escaped: bool,
-    /// The length at which it is checked next.
-    check: usize,
-}
-
-/// How a byte continues a value.
-enum Step {
-    /// It belongs to the value.
-    More,
-    /// It is the last byte of the value.
-    Last,
-    /// The value ended before it.
-    Ended,
-}
-
-impl Open {
-    fn step(&mut self, byte: u8, in_list: bool) -> Step {
-        if self.quoted {
-            (self.quoted, self.escaped) = (self.escaped || byte != b'"', !self.escaped && byte == b'\\');
-            return if !self.quoted && self.depth == 0 { Step::Last } else { Step::More };
-        }
-        match byte {
-            b'"' => self.quoted = true,
-            b'{' | b'[' => self.depth += 1,
-            b'}' | b']' if self.depth > 0 => {
-                self.depth -= 1;
-                return if self.depth == 0 { Step::Last } else { Step::More };
-            }
-            b']' | b',' if self.depth == 0 && in_list => return Step::Ended,
-            b'\n' | b'\r' if self.depth == 0 => return Step::Ended,
-            _ => {}
-        }
-        Step::More
-    }
+pub(crate) struct Found {
+    pub(crate) line: u64,
+    pub(crate) text: String,
 }
 
 impl<R: Read> Values<R> {
-    pub(super) fn new(source: R) -> Values<R> {
-        Values { source: BufReader::new(source), line: 1, after_cr: false, list: None }
+    pub(crate) fn new(source: R) -> Values<R> {
+        Values { source, block: Vec::new(), used: 0, is_at_end: false, line: 1, after_cr: false, list: None }
     }
 
     /// Returns the next value; `None` at the end.
     ///
     /// # Errors
     /// The errors of the source, and a sentence about a text that is no JSON.
-    pub(super) fn next(&mut self) -> Result<Option<Found>, String> {
-        let mut open = Open { check: CHECKED, ..Open::default() };
+    pub(crate) fn next(&mut self) -> Result<Option<Found>, String> {
         loop {
-            let block = self.source.fill_buf().map_err(|error| error.to_string())?;
-            if block.is_empty() {
-                return self.end(open);
-            }
-            let (mut used, mut is_done) = (0, false);
-            for byte in block {
-                if open.bytes.is_empty() {
-                    match byte {
-                        b'[' if self.list.is_none() => self.list = Some(self.line),
-                        b']' if self.list.is_some() => self.list = None,
-                        // Some programs write lines of JSON with commas at their ends.
-                        b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E => {}
-                        _ => open.line = self.line,
-                    }
+            match (self.block.get(self.used), self.list) {
+                (Some(b'['), None) => self.list = Some(self.line),
+                (Some(b']'), Some(_)) => self.list = None,
+                // Some programs write lines of JSON with commas at their ends.
+                (Some(b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E), _) => {}
+                (None, None) if self.is_at_end => return Ok(None),
+                (None, Some(line)) if self.is_at_end => {
+                    return Err(format!("the list that begins in line {line} has no end: the file is incomplete"));
                 }
-                if !open.bytes.is_empty() || open.line > 0 {
-                    let step = open.step(*byte, self.list.is_some());
-                    if !matches!(step, Step::Ended) {
-                        open.bytes.push(*byte);
-                    }
-                    is_done = !matches!(step, Step::More);
-                    if matches!(step, Step::Ended) {
-                        break;
-                    }
-                }
-                used += 1;
-                // CRLF is one end of a line.
-                self.line += u64::from(*byte == b'\r' || (*byte == b'\n' && !self.after_cr));
-                self.after_cr = *byte == b'\r';
-                if is_done {
-                    break;
-                }
+                _ => match self.value()? {
+                    Some(found) => return Ok(Some(found)),
+                    None => continue,
+                },
             }
-            self.source.consume(used);
-            if is_done {
-                return found(open).map(Some);
+            self.advance(1);
+        }
+    }
+
+    /// Returns the value that is next. If the block ends before it, this reads more and returns `None`.
+    fn value(&mut self) -> Result<Option<Found>, String> {
+        let (rest, line) = (&self.block[self.used..], self.line);
+        // The value is sent as it is, so other programs must be able to read it.
+        let mut json = Reader::with(rest, Strictness::Python);
+        match (json.skip(), json.error()) {
+            (_, error) if error.at.is_none() && !self.is_at_end => {
+                self.block.drain(..std::mem::take(&mut self.used));
+                let wanted = self.block.len().max(BLOCK) as u64;
+                let read = self.source.by_ref().take(wanted).read_to_end(&mut self.block);
+                self.is_at_end = read.map_err(|error| error.to_string())? == 0;
+                Ok(None)
             }
-            if open.bytes.len() >= open.check {
-                open.check = 2 * open.bytes.len();
-                check(&open, true)?;
+            (Some(value), _) => {
+                // Valid JSON has line breaks only between its parts.
+                let text = str::from_utf8(value).map_err(|error| error.to_string())?.split(['\n', '\r']);
+                let text = text.map(str::trim).collect();
+                self.advance(value.len());
+                Ok(Some(Found { line, text }))
+            }
+            (None, error) => {
+                let Some(at) = error.at else { return Err(format!("line {line} is not a JSON object: {error}")) };
+                let column = rest[..at].iter().rev().take_while(|byte| !b"\n\r".contains(byte)).count() + 1;
+                self.advance(at);
+                Err(format!("line {} is not a JSON object: {} at character {column}", self.line, error.problem))
             }
         }
     }
 
-    fn end(&self, open: Open) -> Result<Option<Found>, String> {
-        match (open.bytes.is_empty(), self.list) {
-            (false, _) => found(open).map(Some),
-            (true, Some(line)) => Err(format!(
-                "the list that begins in line {line} has no end: the file is \
-                                               incomplete"
-            )),
-            (true, None) => Ok(None),
+    fn advance(&mut self, bytes: usize) {
+        for byte in &self.block[self.used..][..bytes] {
+            // CRLF is one end of a line.
+            self.line += u64::from(*byte == b'\r' || (*byte == b'\n' && !self.after_cr));
+            self.after_cr = *byte == b'\r';
         }
+        self.used += bytes;
     }
-}
-
-/// Checks that the value is JSON, or may become JSON if it `continues`.
-fn check(open: &Open, continues: bool) -> Result<(), String> {
-    let Err(error) = serde_json::from_slice::<IgnoredAny>(&open.bytes) else { return Ok(()) };
-    // Too many programs write these, which the column parser accepts.
-    let has = |word: &[u8]| open.bytes.windows(word.len()).any(|window| window == word);
-    if (continues && error.is_eof()) || has(b"NaN") || has(b"Infinity") {
-        return Ok(());
-    }
-    let text = error.to_string();
-    let what = text.split(" at line ").next().unwrap_or(&text);
-    let line = open.line + error.line().max(1) as u64 - 1;
-    Err(format!("line {line} is not a JSON object: {what} at character {}", error.column()))
-}
-
-fn found(open: Open) -> Result<Found, String> {
-    check(&open, false)?;
-    let text = String::from_utf8(open.bytes).map_err(|error| error.to_string())?;
-    let text = text.trim();
-    // Valid JSON has line breaks only between its parts.
-    let text =
-        if text.contains(['\n', '\r']) { text.split(['\n', '\r']).map(str::trim).collect() } else { text.to_owned() };
-    Ok(Found { line: open.line, text })
 }
 
 #[cfg(test)]
@@ -196,10 +131,13 @@ mod tests {
     fn an_error_has_the_line_of_its_cause() {
         let missing = format!("{{\"a\":1\n{}", "{\"a\":2}\n".repeat(100_000));
         for (text, expected) in [
-            ("{\"a\":1}\n\n{\"a\":1,}\n", "line 3 is not a JSON object: key must be a string at character 8"),
-            ("{\"a\":1}\nhello\n", "line 2 is not a JSON object: expected value at character 1"),
-            (&missing, "line 2 is not a JSON object: expected `,` or `}` at character 1"),
-            ("[\n{\"a\":1},\n{\"a\":", "line 3 is not a JSON object: EOF while parsing a value"),
+            (
+                "{\"a\":1}\n\n{\"a\":1,}\n",
+                "line 3 is not a JSON object: a name in double quotes is missing at character 8",
+            ),
+            ("{\"a\":1}\nhello\n", "line 2 is not a JSON object: a value is missing at character 1"),
+            (&missing, "line 2 is not a JSON object: a comma or a closing bracket is missing at character 1"),
+            ("[\n{\"a\":1},\n{\"a\":", "line 3 is not a JSON object: it is incomplete"),
             ("[{\"a\":1}", "the list that begins in line 1 has no end"),
         ] {
             let error = values(text).unwrap_err();

@@ -1,54 +1,72 @@
 //! Parses JSON numbers without loss.
 //!
 //! Each function returns `None` for a number that its type cannot represent exactly; nothing is truncated, rounded to
-//! an integer or clamped. Doubles are the usual exception: `0.1` is the nearest double. See [`double`].
+//! an integer or clamped. Doubles are the usual exception: `0.1` is the nearest double. See [`exact`].
 
-/// The replacements of `NaN`, `Infinity` and `-Infinity`, which are written where only numbers are allowed: see
-/// [`super::text::mended`].
-pub(super) const NOT_FINITE: [(&str, &str, f64); 3] =
-    [("NaN", "-+1", f64::NAN), ("-Infinity", "-+3", f64::NEG_INFINITY), ("Infinity", "-+2", f64::INFINITY)];
+use std::cmp::Ordering;
+
+/// Returns the number for one of the words that programs write because JSON lacks them.
+#[inline]
+pub fn not_finite(text: &[u8]) -> Option<f64> {
+    match text {
+        b"NaN" => Some(f64::NAN),
+        b"Infinity" => Some(f64::INFINITY),
+        b"-Infinity" => Some(f64::NEG_INFINITY),
+        _ => None,
+    }
+}
 
 /// The largest number of digits that always fit an i128.
 const I128_DIGITS: i64 = 38;
 
 /// The components of a number: its digits without zeros at either end, times a power of ten.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Parts {
-    negative: bool,
+pub struct Parts {
+    /// -1, 0 or 1.
+    sign: i8,
     digits: String,
     exponent: i64,
 }
 
 impl Parts {
     /// Parses a number; returns `None` if JSON does not allow it.
-    pub(super) fn of(text: &str) -> Option<Parts> {
+    pub fn of(text: &[u8]) -> Option<Parts> {
+        let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
         let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-        let (mantissa, exponent) = match rest.split_once(['e', 'E']) {
-            None => (rest, 0),
-            Some((mantissa, exponent)) => {
-                let digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-                (mantissa, if all_digits(digits) { exponent.parse::<i32>().ok()? } else { return None })
-            }
-        };
-        let (whole, fraction) = match mantissa.split_once('.') {
-            None => (mantissa, ""),
-            Some((whole, fraction)) if all_digits(fraction) => (whole, fraction),
-            Some(_) => return None,
-        };
-        if !all_digits(whole) || (whole.len() > 1 && whole.starts_with('0')) {
-            return None;
-        }
+        let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let exponent = exponent.parse::<i32>().ok()?;
         let digits = format!("{whole}{fraction}");
         let kept = digits.trim_end_matches('0');
         let exponent = i64::from(exponent) - fraction.len() as i64 + (digits.len() - kept.len()) as i64;
         let digits = kept.trim_start_matches('0').to_owned();
-        let exponent = if digits.is_empty() { 0 } else { exponent };
-        Some(Parts { negative, digits, exponent })
+        let (sign, exponent) = if digits.is_empty() { (0, 0) } else { (if negative { -1 } else { 1 }, exponent) };
+        Some(Parts { sign, digits, exponent })
+    }
+
+    /// Returns whether it is an integer of any size, also in the form `1.0e22`.
+    pub fn is_integer(&self) -> bool {
+        self.exponent >= 0
+    }
+
+    /// Compares two numbers exactly.
+    pub fn compare(&self, other: &Parts) -> Ordering {
+        let [own, others] = [self, other].map(|it| (it.exponent + it.digits.len() as i64, it.digits.as_str()));
+        self.sign.cmp(&other.sign).then(if self.sign < 0 { others.cmp(&own) } else { own.cmp(&others) })
+    }
+
+    /// Returns whether it is a whole multiple of `step`; `None` if that is 0 or has more than 37 digits.
+    pub fn is_multiple_of(&self, step: &Parts) -> Option<bool> {
+        let divisor = step.digits.parse::<u128>().ok().filter(|_| step.digits.len() <= 37)?;
+        let Ok(zeros) = usize::try_from(self.exponent - step.exponent) else { return Some(self.sign == 0) };
+        // The divisor has fewer than 128 factors 2 and 5, so further zeros change nothing.
+        let digits = self.digits.bytes().chain(std::iter::repeat_n(b'0', zeros.min(128)));
+        Some(digits.fold(0, |rest, digit| (rest * 10 + u128::from(digit - b'0')) % divisor) == 0)
     }
 
     /// Returns the digits of the number times ten to the power of `scale`; `None` if that is not an integer of at most
     /// `most` digits.
-    pub(super) fn scaled(&self, scale: i64, most: i64) -> Option<String> {
+    pub fn scaled(&self, scale: i64, most: i64) -> Option<String> {
         if self.digits.is_empty() {
             return Some("0".to_owned());
         }
@@ -56,32 +74,24 @@ impl Parts {
         if zeros + self.digits.len() as i64 > most {
             return None;
         }
-        let sign = if self.negative { "-" } else { "" };
+        let sign = if self.sign < 0 { "-" } else { "" };
         Some(format!("{sign}{}{}", self.digits, "0".repeat(zeros as usize)))
     }
 }
 
-/// Returns whether a text is an integer of any size, also in the form `1.0e22`.
-pub(crate) fn is_integer(text: &str) -> bool {
-    Parts::of(text).is_some_and(|parts| parts.exponent >= 0)
-}
-
 /// Returns whether a text is a double as programs print a large one: its shortest digits, with an exponent.
-pub(super) fn is_printed_double(text: &str) -> bool {
-    text.contains(['e', 'E']) && nearest(text).is_some_and(|value| Parts::of(&format!("{value:e}")) == Parts::of(text))
-}
-
-fn all_digits(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+pub fn is_printed_double(text: &[u8]) -> bool {
+    let is_shortest = |value: f64| Parts::of(format!("{value:e}").as_bytes()) == Parts::of(text);
+    text.iter().any(|byte| matches!(byte, b'e' | b'E')) && nearest(text).is_some_and(is_shortest)
 }
 
 /// Parses an integer, also in the form `2.0` or `1e3`.
 #[inline]
-pub(super) fn integer(text: &str) -> Option<i128> {
-    if let Some(number) = short(text.as_bytes()) {
+pub fn integer(text: &[u8]) -> Option<i128> {
+    if let Some(number) = short(text) {
         return Some(i128::from(number));
     }
-    match tenths(text.as_bytes()) {
+    match tenths(text) {
         Some((number, decimals)) => {
             (number % POWERS[decimals] as i64 == 0).then(|| (number / POWERS[decimals] as i64).into())
         }
@@ -138,76 +148,63 @@ fn short(text: &[u8]) -> Option<i64> {
     Some(if negative { -number } else { number })
 }
 
-/// Returns the double nearest to `text`, if it is an acceptable representation.
+/// Returns the double nearest to `text`, unless digits are lost.
 ///
-/// An integer must be exact. A number with up to six decimals, such as an amount of money, must keep all its digits. A
-/// number with more decimals is probably a measurement or a printed double, for which the nearest double is right.
-/// Returns `None` for a number that is too large for a double, or so small that it would become 0.
+/// An integer must be exact, and a number with up to six decimals, such as an amount of money, must keep all its digits.
+/// Programs print doubles with up to 17 digits, so any other number of that length counts as a double. A longer one must
+/// have the digits of its double.
 #[inline]
-pub(super) fn double(text: &str) -> Option<f64> {
-    if let Some((number, decimals)) = tenths(text.as_bytes()).filter(|(number, _)| *number != 0) {
-        return Some(number as f64 / POWERS[decimals]);
-    }
-    let value = nearest(text)?;
-    let exact = match text.split_once('.') {
-        // 15 digits always fit.
-        _ if text.len() <= 16 || text.contains(['e', 'E']) => true,
-        // An integer is exact already.
-        None => true,
-        Some((whole, decimals)) if decimals.len() <= 6 || whole.len() > 15 => {
-            format!("{value:.*}", decimals.len()) == text
-        }
-        Some(_) => true,
-    };
-    exact.then_some(value)
+pub fn exact(text: &[u8]) -> Option<f64> {
+    // 15 digits always fit.
+    nearest(text).filter(|value| text.len() <= 16 || keeps_digits(text, *value))
 }
 
-/// Returns a double like [`double`], unless digits are lost. Programs print doubles with up to 17 digits, so a longer number
-/// must have the digits of its double.
-#[inline]
-pub(super) fn exact(text: &str) -> Option<f64> {
-    let value = double(text)?;
-    if text.len() <= 17 {
-        return Some(value);
+fn keeps_digits(text: &[u8], value: f64) -> bool {
+    let is_digit = |byte: &&u8| byte.is_ascii_digit();
+    let sign = usize::from(text.starts_with(b"-"));
+    let whole = sign + text[sign..].iter().take_while(is_digit).count();
+    let point = usize::from(text.get(whole) == Some(&b'.'));
+    let decimals = text[whole + point..].iter().take_while(is_digit).count();
+    if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
+        return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
-    let mantissa = text.bytes().take_while(|byte| !matches!(byte, b'e' | b'E')).filter(u8::is_ascii_digit);
-    if mantissa.skip_while(|digit| *digit == b'0').count() <= 17 {
-        return Some(value);
+    // The zeros before the first other digit do not count.
+    let zeros =
+        if text[sign] == b'0' { 1 + text[whole + point..].iter().take_while(|it| **it == b'0').count() } else { 0 };
+    if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
+        return true;
     }
-    let parts = Parts::of(text)?;
+    let Some(parts) = Parts::of(text) else { return false };
+    let count = parts.digits.len();
     // The longest double has 767 digits.
-    let is_printed =
-        |count: usize| count < 800 && Parts::of(&format!("{value:.*e}", count - 1)).as_ref() == Some(&parts);
-    (parts.digits.len() <= 17 || is_printed(parts.digits.len())).then_some(value)
+    count <= 17 || count < 800 && Parts::of(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
 }
 
-/// Returns the double nearest to `text`; an integer must be exact.
+/// Returns the double nearest to `text`; an integer must be exact. Returns `None` for a number that is too large for a
+/// double, or so small that it would become 0.
 #[inline]
-pub(super) fn nearest(text: &str) -> Option<f64> {
-    if let Some(number) = short(text.as_bytes())
+pub fn nearest(text: &[u8]) -> Option<f64> {
+    if let Some(number) = short(text)
         && number != 0
     {
         let value = number as f64;
         return (value as i64 == number).then_some(value);
     }
-    if let Some((number, decimals)) = tenths(text.as_bytes()).filter(|(number, _)| *number != 0) {
+    if let Some((number, decimals)) = tenths(text).filter(|(number, _)| *number != 0) {
         return Some(number as f64 / POWERS[decimals]);
     }
-    if let Some((_, _, value)) = NOT_FINITE.iter().find(|(_, written, _)| *written == text) {
-        return Some(*value);
+    if !is_number(text) {
+        return not_finite(text);
     }
-    if !is_number(text.as_bytes()) {
-        return None;
-    }
-    let value: f64 = text.parse().ok()?;
-    let vanished = || value == 0.0 && text.bytes().take_while(|byte| !b"eE".contains(byte)).any(|b| b > b'0');
-    let kept = || text.contains(['.', 'e', 'E']) || integer(text) == Some(value as i128);
+    let value: f64 = str::from_utf8(text).ok()?.parse().ok()?;
+    let vanished = || value == 0.0 && text.iter().take_while(|byte| !b"eE".contains(byte)).any(|byte| *byte > b'0');
+    let kept = || text.iter().any(|byte| b".eE".contains(byte)) || integer(text) == Some(value as i128);
     (value.is_finite() && !vanished() && kept()).then_some(value)
 }
 
 /// Returns whether JSON allows this number.
 #[inline]
-pub(crate) fn is_number(text: &[u8]) -> bool {
+pub fn is_number(text: &[u8]) -> bool {
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let mut rest = text.strip_prefix(b"-").unwrap_or(text);
     let whole = digits(rest);
@@ -253,7 +250,7 @@ mod tests {
             ("1.", None),
             ("-", None),
         ] {
-            assert_eq!(integer(text), number, "{text}");
+            assert_eq!(integer(text.as_bytes()), number, "{text}");
         }
     }
 
@@ -263,54 +260,65 @@ mod tests {
             ("0.1", Some(0.1)),
             ("-0", Some(-0.0)),
             ("0.14285714285714285", Some(1.0 / 7.0)),
-            ("0.33333333333333333333", Some(1.0 / 3.0)),
+            ("0.33333333333333331483", Some(1.0 / 3.0)),
             ("9007199254740992", Some(9_007_199_254_740_992.0)),
             ("1700000000.123456", Some(1_700_000_000.123_456)),
             ("1e22", Some(1e22)),
-            ("-+1", Some(f64::NAN)),
-            ("-+3", Some(f64::NEG_INFINITY)),
+            ("NaN", Some(f64::NAN)),
+            ("-Infinity", Some(f64::NEG_INFINITY)),
             // The last digit would change.
             ("9007199254740993", None),
             ("90071992547409.93", None),
             ("12345678901234567.1234567", None),
+            ("0.33333333333333333333", None),
             ("1e400", None),
             ("1e-400", None),
             ("01.5", None),
             ("1.e5", None),
         ] {
-            assert_eq!(double(text).map(f64::to_bits), value.map(f64::to_bits), "{text}");
+            assert_eq!(exact(text.as_bytes()).map(f64::to_bits), value.map(f64::to_bits), "{text}");
         }
-        assert_eq!(nearest("90071992547409.93"), Some(90_071_992_547_409.94));
-        assert_eq!(nearest("9007199254740993"), None);
+        assert_eq!(nearest(b"90071992547409.93"), Some(90_071_992_547_409.94));
+        assert_eq!(nearest(b"9007199254740993"), None);
+    }
+
+    #[test]
+    fn numbers_are_compared_and_divided_exactly() {
+        let of = |text: &str| Parts::of(text.as_bytes()).unwrap();
+        let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(of);
+        assert!(rising.is_sorted_by(|one, other| one.compare(other).is_lt()));
+        for (number, step, is) in [("0.3", "0.1", true), ("7", "5", false), ("1e300", "8", true), ("0", "50", true)] {
+            assert_eq!(of(number).is_multiple_of(&of(step)), Some(is), "{number} {step}");
+        }
     }
 
     proptest! {
         #[test]
         fn printed_numbers_are_read_back_exactly(number: i64, value: f64) {
-            prop_assert_eq!(integer(&number.to_string()), Some(i128::from(number)));
+            prop_assert_eq!(integer(number.to_string().as_bytes()), Some(i128::from(number)));
             if value.is_finite() {
                 // In plain digits or with an exponent, like most languages.
                 let written = if value.abs() < 1e15 && value.abs() > 1e-6 { value.to_string() } else { format!("{value:e}") };
-                prop_assert_eq!(nearest(&written).map(f64::to_bits), Some(value.to_bits()), "{}", written);
+                prop_assert_eq!(nearest(written.as_bytes()).map(f64::to_bits), Some(value.to_bits()), "{}", written);
             }
         }
 
         #[test]
         fn the_fast_path_returns_the_nearest_double(text in "-?(0|[1-9][0-9]{0,8})\\.[0-9]{1,9}") {
-            prop_assert_eq!(nearest(&text).map(f64::to_bits), text.parse().ok().map(f64::to_bits));
-            prop_assert_eq!(integer(&text), Parts::of(&text).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
+            prop_assert_eq!(nearest(text.as_bytes()).map(f64::to_bits), text.parse().ok().map(f64::to_bits));
+            prop_assert_eq!(integer(text.as_bytes()), Parts::of(text.as_bytes()).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
         }
 
         #[test]
-        fn both_number_checks_agree(text in "-?[0-9.eE+-]{0,8}") {
-            prop_assert_eq!(is_number(text.as_bytes()), Parts::of(&text).is_some(), "{}", text);
+        fn a_number_is_what_serde_takes_for_one(text in "-?[0-9.eE+-]{0,4}") {
+            prop_assert_eq!(is_number(text.as_bytes()), serde_json::from_str::<f64>(&text).is_ok(), "{}", text);
         }
 
         #[test]
         fn an_amount_read_as_a_double_prints_the_same_digits(whole in 0u64..10u64.pow(17), decimals in 0usize..7, cents in 0u64..1_000_000) {
             let cents = &format!("{cents:06}")[..decimals];
             let text = if decimals == 0 { whole.to_string() } else { format!("{whole}.{cents}") };
-            if let Some(value) = double(&text) {
+            if let Some(value) = exact(text.as_bytes()) {
                 prop_assert_eq!(format!("{value:.decimals$}"), text);
             }
         }

@@ -1,43 +1,70 @@
 //! Splits JSON objects and lists into the texts of their values, so that numbers keep their digits.
-//!
-//! Only the outermost level is checked. The decoder of columns checks the values that it gets.
 
 use std::borrow::Cow;
 
-use memchr::memchr2;
+use crate::{Reader, Strictness, check, write};
 
 /// A field of an object: its name, and its value as it was written.
 pub type Member<'a> = (Cow<'a, str>, &'a [u8]);
 
 /// Returns the fields of an object in their order; `None` if the text is no object.
 pub fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
-    parts(json, *b"{}", |rest| {
-        let (name, rest) = split(rest)?;
-        let (value, rest) = split(rest.strip_prefix(b":")?.trim_ascii_start())?;
-        Some(((string(name)?, value), rest))
-    })
+    parts(json, *b"{}", |json| Some((lossy(json.name()?), json.skip()?)))
 }
 
 /// Returns the items of a list; `None` if the text is no list.
 pub fn items(json: &[u8]) -> Option<Vec<&[u8]>> {
-    parts(json, *b"[]", split)
+    parts(json, *b"[]", Reader::skip)
 }
 
 /// Returns the last field of this name, unless it is null.
-pub(crate) fn get<'a>(members: &[Member<'a>], name: &str) -> Option<&'a [u8]> {
+pub fn get<'a>(members: &[Member<'a>], name: &str) -> Option<&'a [u8]> {
     members.iter().rev().find(|(own, _)| own == name).map(|(_, value)| *value).filter(|value| *value != b"null")
 }
 
 /// Returns the content of a string; `None` for other values.
-pub(crate) fn string(value: &[u8]) -> Option<Cow<'_, str>> {
-    let inside = value.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
-    match str::from_utf8(inside) {
-        Ok(text) if !inside.contains(&b'\\') => Some(Cow::Borrowed(text)),
-        // As a name, which gets replacement characters.
-        _ => {
-            let mended = super::text::mended(&[value, b":"].concat()).into_owned();
-            serde_json::from_slice::<String>(mended.strip_suffix(b":")?).ok().map(Cow::Owned)
+pub fn string(value: &[u8]) -> Option<Cow<'_, str>> {
+    value.starts_with(b"\"").then(|| Reader::new(value).string().map(lossy)).flatten()
+}
+
+/// Returns a text with replacement characters for the bytes that are not UTF-8.
+#[inline]
+pub fn lossy(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
+    match bytes {
+        Cow::Borrowed(bytes) => str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed),
+        Cow::Owned(bytes) => Cow::Owned(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}
+
+/// Returns whether a text is a value of JSON, or one of the words that programs write for numbers.
+pub fn is_json(text: &[u8]) -> bool {
+    check(text, Strictness::Python).is_ok()
+}
+
+/// Appends a value that a reader has skipped, as a column of text shows it: a string is its content, and any other value is
+/// JSON without whitespace.
+pub fn put_text(value: &[u8], out: &mut Vec<u8>) {
+    match string(value) {
+        Some(text) => out.extend_from_slice(text.as_bytes()),
+        None => put_compact(value, out),
+    }
+}
+
+/// Appends a value that a reader has skipped, without whitespace and needless escapes. Numbers keep their digits.
+pub fn put_compact(mut value: &[u8], out: &mut Vec<u8>) {
+    while let Some(first) = value.first() {
+        let mut used = 1;
+        match first {
+            b' ' | b'\n' | b'\r' | b'\t' => {}
+            b',' if matches!(value[1..].trim_ascii_start().first(), Some(b']' | b'}')) => {}
+            b'"' => {
+                let mut json = Reader::new(value);
+                write::text(&lossy(json.string().unwrap_or_default()), out);
+                used = json.position();
+            }
+            _ => out.push(*first),
         }
+        value = &value[used..];
     }
 }
 
@@ -46,65 +73,19 @@ pub fn put_name(out: &mut Vec<u8>, name: &str) {
     if out.last() != Some(&b'{') {
         out.push(b',');
     }
-    // Writing to a Vec cannot fail.
-    let _ = serde_json::to_writer(&mut *out, name);
+    write::text(name, out);
     out.push(b':');
 }
 
-fn parts<'a, T>(
-    json: &'a [u8],
-    [open, close]: [u8; 2],
-    next: impl Fn(&'a [u8]) -> Option<(T, &'a [u8])>,
-) -> Option<Vec<T>> {
-    let mut rest = json.trim_ascii().strip_prefix(&[open])?.strip_suffix(&[close])?.trim_ascii_start();
-    if rest.is_empty() {
-        return Some(Vec::new());
+fn parts<'a, T>(text: &'a [u8], [open, close]: [u8; 2], next: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Vec<T>> {
+    let mut json = Reader::new(text);
+    let mut has_more = (json.peek()? == open).then(|| json.open(close))??;
+    let mut found = Vec::with_capacity(if has_more { 16 } else { 0 });
+    while has_more {
+        found.push(next(&mut json)?);
+        has_more = json.more(close)?;
     }
-    let mut found = Vec::with_capacity(16);
-    loop {
-        let (part, after) = next(rest)?;
-        found.push(part);
-        if after.is_empty() {
-            return Some(found);
-        }
-        rest = after.strip_prefix(b",")?.trim_ascii_start();
-    }
-}
-
-/// Returns the first value of a text, and what follows it and its blanks.
-#[inline]
-fn split(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = match text.first()? {
-        b'"' => string_end(text, 0)?,
-        b'{' | b'[' => {
-            let (mut at, mut depth) = (1, 1usize);
-            while depth > 0 {
-                match text.get(at)? {
-                    b'"' => at = string_end(text, at)? - 1,
-                    b'{' | b'[' => depth += 1,
-                    b'}' | b']' => depth -= 1,
-                    _ => {}
-                }
-                at += 1;
-            }
-            at
-        }
-        _ => text.iter().position(|byte| !byte.is_ascii_alphanumeric() && !b"+-.".contains(byte)).unwrap_or(text.len()),
-    };
-    (end > 0).then(|| (&text[..end], text[end..].trim_ascii_start()))
-}
-
-/// Returns the position after the string that begins at `start`.
-#[inline]
-fn string_end(text: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
-    loop {
-        at += memchr2(b'"', b'\\', text.get(at..)?)?;
-        if text[at] == b'"' {
-            return Some(at + 1);
-        }
-        at += 2;
-    }
+    json.end().map(|()| found)
 }
 
 #[cfg(test)]
@@ -117,7 +98,7 @@ mod tests {
         let shown: Vec<_> = found.iter().map(|(name, value)| (&**name, str::from_utf8(value).unwrap())).collect();
         assert_eq!(shown, [("a\n", "1.10"), ("b", r#"[{"c":"]\""}, NaN]"#), ("a", "null")]);
         assert_eq!(items(found[1].1).unwrap().len(), 2);
-        for wrong in ["", "[]", "{", "{,}", r#"{"a"}"#, r#"{"a":1,}"#, r#"{"a":1 2}"#, "{a:1}", r#"{"a":1}{"b":2}"#] {
+        for wrong in ["", "[]", "{", "{,}", r#"{"a"}"#, r#"{"a":[}"#, r#"{"a":1 2}"#, "{a:1}", r#"{"a":1}{"b":2}"#] {
             assert_eq!(members(wrong.as_bytes()), None, "{wrong}");
         }
     }

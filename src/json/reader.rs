@@ -1,115 +1,223 @@
-//! Reads and skips the tokens of a JSON value, for the decoder of plain objects.
+//! A pull parser: its caller asks for the part that it expects next.
+//!
+//! It reads JSON, and what programs write instead if that has only one meaning:
+//!
+//! | programs write | it is read as | refused from |
+//! |---|---|---|
+//! | `NaN`, `Infinity`, `-Infinity` | numbers | [`Strictness::Standard`] |
+//! | a comma before `]` or `}` | no comma | [`Strictness::Python`] |
+//! | a control character in a string | that character | [`Strictness::Python`] |
+//! | half of a surrogate pair | U+FFFD | [`Strictness::Python`], unless the string is skipped |
+//! | a malformed number such as `007` | its text, which no parser in [`number`] accepts | [`Strictness::Python`] |
+//!
+//! Strings are returned as bytes, so the caller decides what to do with one that is not UTF-8.
 
-use memchr::memchr2;
+use std::borrow::Cow;
+use std::fmt;
 
-/// The deepest nesting of a field that is skipped. The other decoders check deeper ones.
-const MAX_DEPTH: usize = 16;
+use crate::number;
+use crate::search::{Digits, Lead, quote_or_backslash};
 
-/// A record's value, and the position in it. Each method returns `None` if something else follows.
-pub(super) struct Value<'a> {
-    pub(super) text: &'a str,
-    pub(super) at: usize,
+/// How deep a value may be nested if it becomes a tree. A value of any depth can be skipped.
+pub const MAX_DEPTH: usize = 320;
+
+/// How much a reader refuses. A text that is passed on to other programs needs more than [`Strictness::Lenient`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Strictness {
+    /// Nothing in the table of the module.
+    Lenient,
+    /// What Python's `json` refuses.
+    Python,
+    /// What RFC 8259 does not allow.
+    Standard,
 }
 
-impl<'a> Value<'a> {
+/// Why a text is no JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Error {
+    /// The position of the first wrong byte; `None` if the text ends too early.
+    pub at: Option<usize>,
+    /// What is wrong.
+    pub problem: &'static str,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.at {
+            Some(at) => write!(f, "{} at byte {}", self.problem, at + 1),
+            None => f.write_str(self.problem),
+        }
+    }
+}
+
+/// Checks that a text is one value.
+///
+/// # Errors
+/// Its first mistake.
+pub fn check(text: &[u8], strictness: Strictness) -> Result<(), Error> {
+    let mut json = Reader::with(text, strictness);
+    json.skip().and_then(|_| json.end()).ok_or_else(|| json.error())
+}
+
+/// A text, and the position in it. Each method returns `None` if something else follows, and [`Reader::error`] says what.
+#[derive(Debug)]
+pub struct Reader<'a> {
+    text: &'a [u8],
+    at: usize,
+    strictness: Strictness,
+    problem: &'static str,
+}
+
+impl<'a> Reader<'a> {
+    /// Creates a lenient reader.
     #[inline]
-    pub(super) fn rest(&self) -> &'a [u8] {
-        self.text.as_bytes().get(self.at..).unwrap_or_default()
+    pub fn new(text: &'a [u8]) -> Reader<'a> {
+        Reader::with(text, Strictness::Lenient)
     }
 
-    /// Skips whitespace, and returns the next byte.
+    /// Creates a reader.
     #[inline]
-    pub(super) fn token(&mut self) -> Option<u8> {
+    pub fn with(text: &'a [u8], strictness: Strictness) -> Reader<'a> {
+        Reader { text, at: 0, strictness, problem: "the value cannot be read" }
+    }
+
+    /// Returns why the last method has returned `None`.
+    pub fn error(&self) -> Error {
+        match self.at < self.text.len() {
+            true => Error { at: Some(self.at), problem: self.problem },
+            false => Error { at: None, problem: "it is incomplete" },
+        }
+    }
+
+    #[cold]
+    fn fail<T>(&mut self, problem: &'static str) -> Option<T> {
+        self.problem = problem;
+        None
+    }
+
+    /// Returns the number of bytes that were read.
+    #[inline]
+    pub fn position(&self) -> usize {
+        self.at
+    }
+
+    /// Returns the bytes that were read from a position on.
+    #[inline]
+    pub fn since(&self, start: usize) -> &'a [u8] {
+        self.text.get(start..self.at).unwrap_or_default()
+    }
+
+    #[inline]
+    fn rest(&self) -> &'a [u8] {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+
+    /// Skips whitespace, and returns the next byte without reading it.
+    #[inline]
+    pub fn peek(&mut self) -> Option<u8> {
         loop {
-            match *self.text.as_bytes().get(self.at)? {
+            match *self.text.get(self.at)? {
                 b' ' | b'\n' | b'\r' | b'\t' => self.at += 1,
                 byte => return Some(byte),
             }
         }
     }
 
+    /// Checks that only whitespace is left.
     #[inline]
-    pub(super) fn take(&mut self, byte: u8) -> Option<()> {
-        let is_next = self.token()? == byte;
-        self.at += 1;
-        is_next.then_some(())
+    pub fn end(&mut self) -> Option<()> {
+        if self.peek().is_none() { Some(()) } else { self.fail("the value is followed by more text") }
     }
 
-    pub(super) fn literal(&mut self, literal: &str) -> Option<()> {
-        let is_next = self.rest().starts_with(literal.as_bytes());
-        self.at += literal.len();
-        is_next.then_some(())
-    }
-
+    /// Reads the bracket that is next. Returns whether a part follows; otherwise it reads `close` too.
     #[inline]
-    pub(super) fn number(&mut self) -> Option<&'a str> {
-        let start = self.at;
-        self.at += self.rest().iter().take_while(|byte| is_part_of_number(**byte)).count();
-        let number = self.text.get(start..self.at)?;
-        // Only the other decoders use such a form, for words like NaN.
-        (number.as_bytes().get(1) != Some(&b'+')).then_some(number)
+    pub fn open(&mut self, close: u8) -> Option<bool> {
+        self.at += 1;
+        Some(!self.closes(close)?)
     }
 
-    /// Appends a text without its quotes.
-    #[inline(always)]
-    pub(super) fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
-        self.at += 1;
-        loop {
-            let rest = self.rest();
-            let end = quote_or_backslash(rest)?;
-            match rest.first_chunk::<32>() {
-                // A copy of a fixed size needs no call.
-                Some(short) if end <= short.len() => {
-                    into.extend_from_slice(short);
-                    into.truncate(into.len() - short.len() + end);
-                }
-                _ => into.extend_from_slice(&rest[..end]),
-            }
-            self.at += end + 1;
-            if rest[end] == b'"' {
-                return Some(());
-            }
-            let character = self.escaped()?;
-            into.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+    /// Reads `close` if it is next. Returns whether it is.
+    #[inline]
+    pub fn closes(&mut self, close: u8) -> Option<bool> {
+        let is_next = self.peek()? == close;
+        self.at += usize::from(is_next);
+        Some(is_next)
+    }
+
+    /// Reads a comma, or `close`. Returns whether another part follows.
+    #[inline]
+    pub fn more(&mut self, close: u8) -> Option<bool> {
+        if self.closes(close)? {
+            return Some(false);
         }
+        if !self.closes(b',')? {
+            return self.fail("a comma or a closing bracket is missing");
+        }
+        Some(self.strictness != Strictness::Lenient || !self.closes(close)?)
     }
 
-    /// Returns the character of an escape sequence, without its backslash.
-    fn escaped(&mut self) -> Option<char> {
-        let kind = *self.rest().first()?;
-        self.at += 1;
-        Some(match kind {
-            b'"' | b'\\' | b'/' => kind.into(),
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                let first = self.unit()?;
-                let second = match first {
-                    0xD800..0xDC00 => {
-                        self.literal("\\u")?;
-                        Some(self.unit()?)
-                    }
-                    _ => None,
-                };
-                char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?
+    /// Reads these bytes if they are the next ones. Returns whether they are.
+    #[inline]
+    pub fn lead(&mut self, lead: &Lead) -> bool {
+        lead.length_in(self.rest()).inspect(|length| self.at += length).is_some()
+    }
+
+    /// Checks that the name of a field is next.
+    #[inline]
+    pub fn before_name(&mut self) -> Option<()> {
+        if self.peek()? == b'"' { Some(()) } else { self.fail("a name in double quotes is missing") }
+    }
+
+    /// Reads the colon after a name.
+    #[inline]
+    pub fn after_name(&mut self) -> Option<()> {
+        if self.closes(b':')? { Some(()) } else { self.fail("a colon is missing") }
+    }
+
+    /// Reads the name of a field, and the colon.
+    #[inline]
+    pub fn name(&mut self) -> Option<Cow<'a, [u8]>> {
+        self.before_name()?;
+        let name = self.string()?;
+        self.after_name().map(|()| name)
+    }
+
+    /// Reads a word such as `null`.
+    #[inline]
+    pub fn literal(&mut self, word: &[u8]) -> Option<()> {
+        if self.rest().starts_with(word) {
+            self.at += word.len();
+            return Some(());
+        }
+        if word.starts_with(self.rest()) {
+            self.at = self.text.len();
+        }
+        self.fail("a value is missing")
+    }
+
+    /// Reads a number, and returns its text.
+    #[inline]
+    pub fn number(&mut self) -> Option<&'a [u8]> {
+        let (start, allows_words) = (self.at, self.strictness != Strictness::Standard);
+        match self.rest() {
+            [b'N', ..] if allows_words => self.literal(b"NaN")?,
+            [b'I', ..] if allows_words => self.literal(b"Infinity")?,
+            [b'-', b'I', ..] if allows_words => self.literal(b"-Infinity")?,
+            rest @ [b'-' | b'0'..=b'9', ..] => {
+                let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E');
+                self.at += rest.iter().take_while(is_part).count();
+                if self.strictness != Strictness::Lenient && !number::is_number(self.since(start)) {
+                    return self.fail("a malformed number ends");
+                }
             }
-            _ => return None,
-        })
-    }
-
-    /// Reads four hexadecimal digits.
-    fn unit(&mut self) -> Option<u16> {
-        let digits = self.text.get(self.at..self.at + 4)?;
-        self.at += 4;
-        digits.bytes().all(|digit| digit.is_ascii_hexdigit()).then(|| u16::from_str_radix(digits, 16).ok())?
+            _ => return self.fail("a value is missing"),
+        }
+        Some(self.since(start))
     }
 
     /// Reads an integer of up to 18 digits in its usual form. Otherwise it reads nothing.
     #[inline(always)]
-    pub(super) fn short_integer(&mut self) -> Option<i64> {
+    pub fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
         let sign = usize::from(rest.first() == Some(&b'-'));
         let digits = Digits::of(&rest[sign..]);
@@ -125,187 +233,174 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Reads the characters of a string up to a quote or a backslash, and that byte. Returns their number, and whether the
+    /// string ends.
     #[inline(always)]
-    fn skip_number(&mut self) -> Option<()> {
+    fn run(&mut self) -> Option<(usize, bool)> {
         let rest = self.rest();
-        // The first byte is a digit or the sign.
-        let end = 1 + Digits::of(rest.get(1..)?).count;
-        if rest.get(end) == Some(&b',') {
-            self.at += end;
-            return Some(());
+        let Some(end) = quote_or_backslash(rest) else {
+            self.at = self.text.len();
+            return None;
+        };
+        if self.strictness != Strictness::Lenient
+            && rest[..end].iter().fold(false, |found, byte| found | (*byte < b' '))
+        {
+            self.at += rest.iter().take_while(|byte| **byte >= b' ').count();
+            return self.fail("a string has a line break or another control character");
         }
-        self.number().map(drop)
+        self.at += end + 1;
+        Some((end, rest[end] == b'"'))
     }
 
-    /// Checks and skips a value that is inside `depth` lists and objects of a field.
+    /// Reads the string that is next, and appends its content.
     #[inline(always)]
-    pub(super) fn skip(&mut self, depth: usize) -> Option<()> {
-        match self.token()? {
-            b'"' => self.skip_text(),
-            b'-' | b'0'..=b'9' => self.skip_number(),
-            b't' => self.literal("true"),
-            b'f' => self.literal("false"),
-            b'n' => self.literal("null"),
-            b'{' if depth < MAX_DEPTH => self.skip_nested(b'}', depth + 1),
-            b'[' if depth < MAX_DEPTH => self.skip_nested(b']', depth + 1),
-            _ => None,
-        }
-    }
-
-    #[inline(always)]
-    fn skip_text(&mut self) -> Option<()> {
-        self.take(b'"')?;
+    pub fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
+        self.at += 1;
         loop {
             let rest = self.rest();
-            let end = quote_or_backslash(rest)?;
-            self.at += end + 1;
-            if rest[end] == b'"' {
+            let (end, is_last) = self.run()?;
+            match rest.first_chunk::<32>() {
+                // A copy of a fixed size needs no call.
+                Some(short) if end <= short.len() => {
+                    into.extend_from_slice(short);
+                    into.truncate(into.len() - short.len() + end);
+                }
+                _ => into.extend_from_slice(&rest[..end]),
+            }
+            if is_last {
                 return Some(());
             }
+            let character = match self.escaped()? {
+                None if self.strictness != Strictness::Lenient => return self.fail("half of a surrogate pair ends"),
+                character => character.unwrap_or(char::REPLACEMENT_CHARACTER),
+            };
+            into.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        }
+    }
+
+    /// Reads the string that is next, and returns its content.
+    #[inline]
+    pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
+        let start = self.at;
+        self.at += 1;
+        match self.run()? {
+            (length, true) => Some(Cow::Borrowed(&self.text[start + 1..][..length])),
+            (_, false) => self.unescaped(start).map(Cow::Owned),
+        }
+    }
+
+    #[inline(never)]
+    fn unescaped(&mut self, start: usize) -> Option<Vec<u8>> {
+        let mut content = Vec::new();
+        self.at = start;
+        self.text(&mut content).map(|()| content)
+    }
+
+    /// Reads an escape sequence after its backslash. Its character is `None` for half of a surrogate pair.
+    fn escaped(&mut self) -> Option<Option<char>> {
+        let character = match *self.rest().first()? {
+            own @ (b'"' | b'\\' | b'/') => own.into(),
+            b'b' => '\u{8}',
+            b'f' => '\u{c}',
+            b'n' => '\n',
+            b'r' => '\r',
+            b't' => '\t',
+            b'u' => {
+                let mut code = self.unit()?;
+                if let (0xD800..0xDC00, [b'\\', b'u', b'd' | b'D', b'c'..=b'f' | b'C'..=b'F', ..]) = (code, self.rest())
+                {
+                    self.at += 1;
+                    code = 0x1_0000 + ((code - 0xD800) << 10) + (self.unit()? - 0xDC00);
+                }
+                return Some(char::from_u32(code));
+            }
+            _ => return self.fail("an escape sequence is invalid"),
+        };
+        self.at += 1;
+        Some(Some(character))
+    }
+
+    /// Reads `u` and four hexadecimal digits.
+    fn unit(&mut self) -> Option<u32> {
+        let mut unit = 0;
+        for _ in 0..4 {
+            self.at += 1;
+            let digit = char::from(*self.rest().first()?).to_digit(16);
+            unit = unit * 16 + digit.or_else(|| self.fail("an escape sequence is invalid"))?;
+        }
+        self.at += 1;
+        Some(unit)
+    }
+
+    /// Checks and skips a value, and returns its text.
+    #[inline(always)]
+    pub fn skip(&mut self) -> Option<&'a [u8]> {
+        let (first, start) = (self.peek()?, self.at);
+        match first {
+            b'{' | b'[' => self.skip_nested()?,
+            _ => self.skip_single(first)?,
+        }
+        Some(self.since(start))
+    }
+
+    #[inline(always)]
+    fn skip_single(&mut self, first: u8) -> Option<()> {
+        match first {
+            b'"' => self.skip_string(),
+            b't' => self.literal(b"true"),
+            b'f' => self.literal(b"false"),
+            b'n' => self.literal(b"null"),
+            _ => {
+                let digits = Digits::of(self.rest()).count;
+                if matches!(first, b'1'..=b'9') && self.rest().get(digits) == Some(&b',') {
+                    self.at += digits;
+                    return Some(());
+                }
+                self.number().map(drop)
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn skip_string(&mut self) -> Option<()> {
+        self.at += 1;
+        while !self.run()?.1 {
             self.escaped()?;
         }
+        Some(())
     }
 
-    /// Skips an object or a list, which ends with `close`.
+    /// Skips an object or a list without recursion.
     #[inline(never)]
-    fn skip_nested(&mut self, close: u8, depth: usize) -> Option<()> {
-        self.at += 1;
-        let mut is_open = self.token()? != close;
-        while is_open {
-            if close == b'}' {
-                self.skip_text()?;
-                self.take(b':')?;
-            }
-            self.skip(depth)?;
-            is_open = self.token()? != close;
-            if is_open {
-                self.take(b',')?;
-            }
-        }
-        self.take(close)
-    }
-}
-
-/// Returns whether the values in each list and object have one comma between them, which arrow-json does not check: it reads
-/// `[12 500]` as two numbers. A comma at the end is allowed, because it has only one meaning.
-pub(super) fn has_its_commas(mut rest: &[u8]) -> bool {
-    let mut is_after_value = false;
-    while let Some((byte, after)) = rest.split_first() {
-        rest = after;
-        match byte {
-            b' ' | b'\n' | b'\r' | b'\t' => {}
-            b']' | b'}' => is_after_value = true,
-            b',' | b':' if is_after_value => is_after_value = false,
-            b',' | b':' => return false,
-            _ if is_after_value => return false,
-            b'[' | b'{' => {}
-            b'"' => {
-                is_after_value = true;
-                while let Some(end) = quote_or_backslash(rest) {
-                    let is_escape = rest[end] == b'\\';
-                    rest = rest.get(end + 1 + usize::from(is_escape)..).unwrap_or_default();
-                    if !is_escape {
-                        break;
+    fn skip_nested(&mut self) -> Option<()> {
+        // Each open bracket is a bit, which is set for an object. The innermost 64 need no allocation.
+        let (mut open, mut depth, mut outer) = (0u64, 0usize, Vec::new());
+        let close = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
+        loop {
+            let mut has_more = match self.peek()? {
+                first @ (b'{' | b'[') => {
+                    if depth > 0 && depth.is_multiple_of(64) {
+                        outer.push(open);
                     }
+                    (open, depth) = (open << 1 | u64::from(first == b'{'), depth + 1);
+                    self.open(close(open))?
                 }
+                first => self.skip_single(first).and_then(|()| self.more(close(open)))?,
+            };
+            while !has_more {
+                depth -= 1;
+                if depth == 0 {
+                    return Some(());
+                }
+                open = if depth.is_multiple_of(64) { outer.pop()? } else { open >> 1 };
+                has_more = self.more(close(open))?;
             }
-            _ => {
-                is_after_value = true;
-                let length = match byte {
-                    b't' | b'n' => 3,
-                    b'f' => 4,
-                    _ => rest.iter().take_while(|byte| is_part_of_number(**byte)).count(),
-                };
-                rest = rest.get(length..).unwrap_or_default();
+            if open & 1 == 1 {
+                self.before_name()?;
+                self.skip_string()?;
+                self.after_name()?;
             }
         }
-    }
-    true
-}
-
-#[inline]
-fn is_part_of_number(byte: u8) -> bool {
-    matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E')
-}
-
-/// The digits at the start of eight bytes. They are read as one number, because the processor cannot predict where a loop over
-/// them would end.
-struct Digits {
-    /// The value of each digit in a byte, the first one in the lowest.
-    values: u64,
-    count: usize,
-}
-
-impl Digits {
-    const ONES: u64 = u64::MAX / 0xFF;
-
-    /// Finds none in fewer than eight bytes.
-    #[inline]
-    fn of(bytes: &[u8]) -> Digits {
-        let values = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first)) ^ (Self::ONES * 0x30);
-        // The lowest bit that is set is in the first byte above 9.
-        let others = (values.wrapping_add(Self::ONES * 0x76) | values) & (Self::ONES << 7);
-        Digits { values, count: others.trailing_zeros() as usize / 8 }
-    }
-
-    /// Joins the digits to pairs, those to groups of four, and those to the number.
-    #[inline]
-    fn number(&self) -> i64 {
-        let digits = self.values.unbounded_shl(64 - 8 * self.count as u32);
-        let pairs = (digits * 10 + (digits >> 8)) & 0x00FF_00FF_00FF_00FF;
-        let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_FFFF_0000_FFFF;
-        ((fours & 0xFFFF) * 10_000 + (fours >> 32)) as i64
-    }
-}
-
-/// Returns the position of the first quote or backslash. Most texts are so short that calling `memchr2` costs more than
-/// its search, so the first 16 bytes are searched as one number.
-#[inline(always)]
-fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
-    const ONES: u128 = u128::MAX / 0xFF;
-    let Some((first, rest)) = bytes.split_first_chunk() else { return memchr2(b'"', b'\\', bytes) };
-    // The lowest bit that is set is in the first byte that equals `byte`.
-    let equal = |byte: u8| {
-        let difference = u128::from_le_bytes(*first) ^ (ONES * u128::from(byte));
-        difference.wrapping_sub(ONES) & !difference & (ONES << 7)
-    };
-    match equal(b'"') | equal(b'\\') {
-        0 => memchr2(b'"', b'\\', rest).map(|at| first.len() + at),
-        found => Some(found.trailing_zeros() as usize / 8),
-    }
-}
-
-/// The bytes between two values of an object: the separator, the name and the colon.
-#[derive(Default)]
-pub(super) struct Lead {
-    bytes: Vec<u8>,
-    /// The first 32 of them, and 0xFF for each.
-    first: [u8; 32],
-    mask: [u8; 32],
-}
-
-impl Lead {
-    pub(super) fn set(&mut self, bytes: &[u8]) {
-        let length = bytes.len().min(self.first.len());
-        self.first[..length].copy_from_slice(&bytes[..length]);
-        self.mask = [0; 32];
-        self.mask[..length].fill(0xFF);
-        bytes.clone_into(&mut self.bytes);
-    }
-
-    /// Skips these bytes if they are the next ones. Returns whether they are.
-    #[inline]
-    pub(super) fn skip(&self, value: &mut Value<'_>) -> bool {
-        let rest = value.rest();
-        let is_next = match rest.first_chunk::<32>() {
-            // The compiler makes a few vector instructions of this.
-            Some(next) if self.bytes.len() <= next.len() => {
-                (0..next.len()).fold(0, |differs, at| differs | ((next[at] ^ self.first[at]) & self.mask[at])) == 0
-            }
-            _ => rest.starts_with(&self.bytes),
-        };
-        value.at += if is_next { self.bytes.len() } else { 0 };
-        is_next
     }
 }
 
@@ -313,40 +408,46 @@ impl Lead {
 mod tests {
     use proptest::prelude::*;
 
+    use super::Strictness::{Lenient, Python, Standard};
     use super::*;
 
-    proptest! {
-        #[test]
-        fn the_first_quote_or_backslash_is_found(text in r#"[!#\[\]a\x00é]{0,40}["\\]?[!#"\\]{0,20}"#) {
-            prop_assert_eq!(quote_or_backslash(text.as_bytes()), text.find(['"', '\\']));
+    #[test]
+    fn each_strictness_refuses_its_rows_of_the_table() {
+        let deep = format!("{}1{}", "[{\"a\":[".repeat(10_000), "],\"b\":2}]".repeat(10_000));
+        for (text, accepted) in [
+            (&*deep, 3),
+            ("[NaN,-Infinity]", 2),
+            ("{\"a\":[1,],}", 1),
+            ("\"\n\"", 1),
+            ("[007]", 1),
+            ("[,]", 0),
+            ("1 2", 0),
+        ] {
+            let found = [Lenient, Python, Standard].map(|strictness| check(text.as_bytes(), strictness).is_ok());
+            assert_eq!(found, [0, 1, 2].map(|level| level < accepted), "{text:.40}");
         }
+        let text = Reader::new(br#""\udc4d\ud83d\ud83d\udc4d\\ud83d""#).string().unwrap();
+        assert_eq!(str::from_utf8(&text).unwrap(), "\u{fffd}\u{fffd}\u{1f44d}\\ud83d");
+    }
 
+    #[test]
+    fn each_beginning_of_a_value_is_incomplete() {
+        let text = br#"{"a\ud83d\udc4d\n" : [true, -Infinity, -1.5e+7, null, {}]}"#;
+        (0..text.len()).for_each(|end| assert_eq!(check(&text[..end], Python).unwrap_err().at, None, "{end}"));
+    }
+
+    proptest! {
         #[test]
         fn a_short_integer_is_what_rust_parses(digits in "-?[0-9]{0,20}", after in "[,}.e/:é][0-9,é]{0,9}") {
             let is_short = digits.trim_start_matches('-').len() <= 18 && after.starts_with([',', '}']);
             let expected = digits.parse::<i64>().ok().filter(|number| is_short && number.to_string() == digits);
-            prop_assert_eq!((Value { text: &format!("{digits}{after}"), at: 0 }).short_integer(), expected);
+            prop_assert_eq!(Reader::new(format!("{digits}{after}").as_bytes()).short_integer(), expected);
         }
 
         #[test]
-        fn a_number_is_skipped_as_far_as_it_is_read(text in "[-0-9][0-9]{0,10}[-+.e,/:é0-9]{0,12}") {
-            let (mut skipping, mut reading) = (Value { text: &text, at: 0 }, Value { text: &text, at: 0 });
-            prop_assert_eq!((skipping.skip(0), skipping.at), (reading.number().map(drop), reading.at));
-        }
-
-        #[test]
-        fn a_lead_is_skipped_only_if_it_is_next(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
-            let mut known = Lead::default();
-            known.set(before.as_bytes());
-            known.set(lead.as_bytes());
-            prop_assert_eq!(known.skip(&mut Value { text: &text, at: 0 }), text.starts_with(&lead));
-        }
-
-        #[test]
-        fn only_valid_json_is_skipped(text in r#"([\[\]{},:]|"a"|"\\n"|"\\x"|null| ){1,12}"#) {
-            let mut value = Value { text: &text, at: 0 };
-            let is_skipped = value.skip(0).is_some() && value.token().is_none();
-            prop_assert_eq!(is_skipped, serde_json::from_str::<serde_json::Value>(&text).is_ok());
+        fn the_standard_is_that_of_serde(text in r#"([\[\]{},:]|"a"|"\\n"|"\\x"|null|-?[01]{1,9}(\.5)?| ){1,12}"#) {
+            let expected = serde_json::from_str::<serde_json::Value>(&text).is_ok();
+            prop_assert_eq!(check(text.as_bytes(), Standard).is_ok(), expected);
         }
     }
 }

@@ -1,9 +1,122 @@
-//! Writes the most common cells as JSON: short integers, texts, and the names before them. The bytes are those of arrow-json,
-//! which copies each through a buffer, and searches texts byte by byte.
+//! Writes numbers, texts and bytes as JSON, for Python's objects and for Arrow's cells alike.
+
+/// The spelling of the few values that have several. The bytes of a key choose its partition, so each way to send a key
+/// has a spelling that never changes.
+///
+/// | | [`Style::Value`] | [`Style::Python`] | [`Style::Arrow`] |
+/// |---|---|---|---|
+/// | large and small floats | `1e+16`, `1e-07` | the same | `1.0e10`, `1.0e-7` |
+/// | half a second | `.500` | `.500000` | `.500` |
+/// | no time | `PT0S` | the same | `P0D` |
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Style {
+    /// The value of a record.
+    Value,
+    /// A key of Python's objects.
+    Python,
+    /// A key of Arrow's columns, and the output of a command.
+    Arrow,
+}
+
+/// How values are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Options {
+    /// The spelling.
+    pub style: Style,
+    /// Whether numbers that JSON lacks are the words that Python's `json` reads. Otherwise they are null.
+    pub allow_nan: bool,
+}
+
+impl From<Style> for Options {
+    fn from(style: Style) -> Options {
+        Options { style, allow_nan: false }
+    }
+}
+
+/// Appends an integer of up to 64 bits.
+#[inline(always)]
+pub fn long(number: i64, out: &mut Vec<u8>) {
+    if !short_integer(number, out) {
+        out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    }
+}
+
+/// Appends any integer.
+pub fn integer(number: i128, out: &mut Vec<u8>) {
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+/// Appends a double with the fewest digits that identify it.
+pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
+    if !number.is_finite() {
+        let word = if number.is_nan() { "NaN" } else { ["Infinity", "-Infinity"][usize::from(number < 0.0)] };
+        return out.extend_from_slice(if options.allow_nan { word.as_bytes() } else { b"null" });
+    }
+    if options.style == Style::Arrow {
+        return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
+    }
+    let mut buffer = zmij::Buffer::new();
+    let text = buffer.format_finite(number).as_bytes();
+    if number.abs() >= 1e-4 || number == 0.0 {
+        return out.extend_from_slice(text);
+    }
+    // As in Python, a smaller number has an exponent of at least two digits.
+    let (sign, text) = text.split_at(usize::from(number < 0.0));
+    let parts: [&[u8]; 5] = match text {
+        [b'0', b'.', b'0', b'0', b'0', b'0', digits @ ..] => {
+            [sign, &digits[..1], if digits.len() > 1 { b"." } else { b"" }, &digits[1..], b"e-05"]
+        }
+        [.., b'-', _] => [sign, &text[..text.len() - 1], b"0", &text[text.len() - 1..], b""],
+        _ => [sign, text, b"", b"", b""],
+    };
+    parts.into_iter().for_each(|part| out.extend_from_slice(part));
+}
+
+/// Appends a float with the fewest digits that identify it among floats: as a double, 1.1 has more.
+pub fn float(number: f32, options: Options, out: &mut Vec<u8>) {
+    if options.style == Style::Arrow && number.is_finite() {
+        return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
+    }
+    let mut buffer = zmij::Buffer::new();
+    match buffer.format(number) {
+        text if (1e-3..1e9).contains(&number.abs()) || number == 0.0 => out.extend_from_slice(text.as_bytes()),
+        text => double(text.parse().unwrap_or(f64::NAN), options, out),
+    }
+}
+
+/// Appends bytes as a string of hexadecimal digits.
+pub fn bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    hex(bytes, out);
+    out.push(b'"');
+}
+
+/// Appends the 16 bytes of a UUID as a string with dashes.
+pub fn uuid(bytes: &[u8], out: &mut Vec<u8>) {
+    for (before, part) in b"\"----".iter().zip([0..4, 4..6, 6..8, 8..10, 10..16]) {
+        out.push(*before);
+        hex(bytes.get(part).unwrap_or_default(), out);
+    }
+    out.push(b'"');
+}
+
+fn hex(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)])));
+}
+
+/// Makes a name of the value that was written from `start` on, and appends the colon. Any value but a string is quoted.
+#[inline]
+pub fn end_name(start: usize, out: &mut Vec<u8>) {
+    if out.get(start) != Some(&b'"') {
+        let value = out.split_off(start);
+        text(&String::from_utf8_lossy(&value), out);
+    }
+    out.push(b':');
+}
 
 /// Appends a number of up to eight digits. Returns false, and appends nothing, for a larger one.
 #[inline(always)]
-pub(super) fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
+fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
     let size = number.unsigned_abs();
     if size >= 100_000_000 {
         return false;
@@ -25,7 +138,7 @@ pub(super) fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
 
 /// Appends a text in quotes.
 #[inline]
-pub(super) fn text(text: &str, out: &mut Vec<u8>) {
+pub fn text(text: &str, out: &mut Vec<u8>) {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     out.push(b'"');
     let mut rest = text.as_bytes();
@@ -57,22 +170,25 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
 
 /// Bytes that each row has.
 #[derive(Debug)]
-pub(super) enum Constant {
+pub enum Constant {
     /// Padded, because a copy of a fixed size needs no call; and their number.
     Short([u8; 32], usize),
+    /// More than 32 bytes.
     Long(Vec<u8>),
 }
 
 impl Constant {
-    pub(super) fn new(bytes: &[u8]) -> Constant {
+    /// Creates it.
+    pub fn new(bytes: &[u8]) -> Constant {
         let mut padded = [0; 32];
         let Some(start) = padded.get_mut(..bytes.len()) else { return Constant::Long(bytes.to_vec()) };
         start.copy_from_slice(bytes);
         Constant::Short(padded, bytes.len())
     }
 
+    /// Appends the bytes.
     #[inline(always)]
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Constant::Short(padded, length) => {
                 let end = out.len() + length;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use pyo3::exceptions::{PyArithmeticError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
-use strandline_arrow::schema_values::alone::{json_type, single};
 use strandline_client::consumer::FetchedBatch;
+use strandline_codecs::alone::{json_type, single};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
 use strandline_python_runtime as runtime;
@@ -319,11 +319,16 @@ impl Message {
     #[pyo3(signature = (part="value"))]
     fn json<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
         let data = match part {
-            "value" => self.value(py),
-            "key" => self.key(py),
+            "value" => self.place().value,
+            "key" => self.place().key,
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
-        let Some(data) = data else { return Ok(py.None().into_bound(py)) };
+        let Some(data) = data.in_body(self.batch.body.anywhere()) else { return Ok(py.None().into_bound(py)) };
+        if let Some(objects) = strandline_python_json::read(py, data) {
+            return Ok(objects);
+        }
+        // Python also reads UTF-16, a byte-order mark and half of a surrogate pair.
+        let data = PyBytes::new(py, data);
         py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
             let (topic, partition, offset) = self.parts();
             let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };

@@ -316,7 +316,7 @@ faces! {
         /// Send the rows of a table as records, and wait until each is written or known to have failed.
         ///
         /// The table is read batch by batch, so it may be larger than memory; no row becomes a Python object. While
-        /// `buffer_memory` is used up this waits, as `send` does.
+        /// `buffer_memory` is used up this waits, as `send` does. Rows that fail are also logged as an error.
         ///
         /// Parameters
         /// ----------
@@ -351,7 +351,7 @@ faces! {
         ///     A column: timestamps (without a zone: UTC), dates, or int64 milliseconds since 1970. A null means the
         ///     current time, which is also the default.
         /// headers : str, optional
-        ///     A column of `list<struct<key, value>>`, as in a scan, or of maps.
+        ///     A column of `list<struct<key, value>>`, as in a scan, or of maps, dicts or lists of pairs.
         ///
         /// Returns
         /// -------

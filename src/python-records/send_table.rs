@@ -1,9 +1,10 @@
 //! A table as records: the implementation of `Producer.send_table`.
 
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::RecordBatchReader;
+use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_schema::ArrowError;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -11,12 +12,12 @@ use pyo3::types::{PyDict, PyList, PyString};
 use strandline_arrow::plan::{Made, Placed};
 use strandline_arrow::source::SharedSource;
 use strandline_arrow::{FetchSource, SendError, TableOptions, TablePlan, TableSender};
-use strandline_client::producer::Bulk;
 use strandline_client::producer::bulk::BulkReport;
+use strandline_client::producer::{Bulk, Unseen};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::types::tuple;
-use strandline_python_runtime::{convert, errors, signals};
+use strandline_python_runtime::{convert, errors, log, signals};
 use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_python_tables::arrow_input;
@@ -109,6 +110,11 @@ fn read(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<(Batches, TablePl
     Ok((batches, plan))
 }
 
+/// Returns the first batch without taking it. An error stays for the sender.
+fn first(batches: &mut Peekable<impl Iterator<Item = Result<RecordBatch, ArrowError>>>) -> Option<RecordBatch> {
+    batches.peek()?.as_ref().ok().cloned()
+}
+
 /// Sends a table. Ctrl-C ends it, and the rows that were accepted by then are sent.
 pub(crate) fn send<'py>(
     py: Python<'py>,
@@ -121,14 +127,17 @@ pub(crate) fn send<'py>(
     let producer = inner.sender();
     signals::watched(py, |raised| {
         let (batches, mut plan) = read(data, spec)?;
+        let schema = batches.schema();
+        let mut batches = Interrupted { batches, raised: raised.clone() }.peekable();
         if let Some((kind, registry)) = with_schema {
             let records = records(&inner.source, topic)?;
-            plan = runtime::wait(py, plan.with_schema(kind, &batches.schema(), &registry, &records))?.map_err(error)?;
+            let first = runtime::step_by_step(py, |_| Some(first(&mut batches)))?;
+            plan = runtime::wait(py, plan.with_schema(kind, (&schema, first.as_ref()), &registry, &records))?
+                .map_err(error)?;
         }
         let within = producer.config().max_block;
         let topic = runtime::wait(py, producer.partitions(topic, within))?.map_err(errors::client)?;
         let bulk = Bulk::new(producer, &topic.name).map_err(errors::client)?;
-        let batches = Interrupted { batches, raised: raised.clone() };
         let mut sender = TableSender::new(plan, batches, bulk).map_err(error)?;
         runtime::step_by_step(py, |within| match sender.advance(within) {
             Ok(false) => None,
@@ -138,7 +147,7 @@ pub(crate) fn send<'py>(
         .map_err(error)?;
         sender.oldest().map(|oldest| convert::millis(py, oldest)).transpose()?;
         inner.warn_if_old(py, &topic.name, sender.oldest())?;
-        source::warn(py, sender.warning().as_slice())?;
+        source::warn(py, &sender.warnings())?;
         report(py, sender.into_report())
     })
 }
@@ -153,13 +162,17 @@ pub(crate) fn send_later(
     with_schema: WithSchema,
 ) -> PyResult<Call> {
     let (batches, mut plan) = read(data, spec)?;
-    let schema = batches.schema();
+    let (schema, mut batches) = (batches.schema(), batches.peekable());
     let records = with_schema.as_ref().map(|_| records(&inner.source, &topic)).transpose()?;
     let waits = Arc::new(());
+    let failed = |_| SendError::Invalid("the thread that sent the table failed".to_owned());
     let sending = async move {
         let producer = inner.sender();
         if let Some(((kind, registry), records)) = with_schema.zip(records) {
-            plan = plan.with_schema(kind, &schema, &registry, &records).await?;
+            let rows;
+            (rows, batches) =
+                tokio::task::spawn_blocking(move || (first(&mut batches), batches)).await.map_err(failed)?;
+            plan = plan.with_schema(kind, (&schema, rows.as_ref()), &registry, &records).await?;
         }
         let topic = producer.partitions(&topic, producer.config().max_block).await?;
         let (waited, shared, name) = (Arc::downgrade(&waits), inner.clone(), topic.name.clone());
@@ -171,12 +184,11 @@ pub(crate) fn send_later(
                     break;
                 }
             }
-            Ok::<_, SendError>((sender.oldest(), sender.warning(), sender.into_report()))
+            Ok::<_, SendError>((sender.oldest(), sender.warnings(), sender.into_report()))
         });
         let done = thread.await;
         drop(waits);
-        let (oldest, of_rows, sent) =
-            done.map_err(|_| SendError::Invalid("the thread that sent the table failed".to_owned()))??;
+        let (oldest, of_rows, sent) = done.map_err(failed)??;
         let warning = match inner.retention.claim(&inner.source, &topic.name, oldest) {
             Some(age) => inner.retention.check(&inner.source, &topic.name, age).await,
             None => None,
@@ -191,7 +203,12 @@ pub(crate) fn send_later(
     }))
 }
 
+/// Returns the result. Failed rows are logged too, as by `flush`, because a program may not look at it.
 fn report(py: Python<'_>, report: BulkReport) -> PyResult<Bound<'_, PyAny>> {
+    if let Some((row, error)) = report.failed.first() {
+        let unseen = Unseen { records: report.failed.len() as u64, error: error.clone() };
+        log::now(py, log::Level::Error, &format!("send_table: {unseen} (row {row})"))?;
+    }
     let partitions = PyDict::new(py);
     for (partition, written) in &report.written {
         let fields = (written.count, written.first_offset, written.last_offset);

@@ -12,6 +12,9 @@ use pyo3::{PyClass, PyClassInitializer};
 use strandline_admin::configs::Resource;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
+pub use strandline_json::time::SECONDS;
+use strandline_json::time::likely_unit;
+use strandline_json::write::Style;
 
 use crate::errors;
 use crate::kinds::{self, units};
@@ -24,9 +27,6 @@ pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
 pub fn is_provider(name: &str) -> bool {
     TOKEN_PROVIDERS.contains(&name)
 }
-
-/// The seconds since 1970 that look like a time: from 2001 to 2103.
-pub const SECONDS: std::ops::Range<i64> = 1_000_000_001..4_200_000_000;
 
 /// Returns the resource whose configs the arguments name.
 pub fn config_resource(
@@ -76,14 +76,10 @@ pub fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, 
     }
 }
 
-#[cold]
 fn other_payload(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
     const TAKES: &str = "bytes (or another buffer), str (sent as UTF-8), a dict, list, dataclass or pydantic model \
                          (sent as JSON), or None; send_table sends the rows of a table";
-    let json = || -> PyResult<Vec<u8>> {
-        let json: String = value.py().import("strandline._frames")?.call_method1("written", (value,))?.extract()?;
-        Ok(json.into_bytes())
-    };
+    let json = || strandline_python_json::write(value, if what == "key" { Style::Python } else { Style::Value });
     if value.is_instance_of::<PyDict>() || value.is_instance_of::<PyList>() {
         return json();
     }
@@ -319,14 +315,19 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     since.floor_div(millisecond)?.extract().map_err(|_| refused())
 }
 
-/// Returns a number of milliseconds, with a warning if it looks like seconds.
+/// Returns a number of milliseconds, with a warning if it looks like another unit.
 #[inline]
 pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
-    if SECONDS.contains(&number) {
-        warn(
+    match likely_unit(number) {
+        None | Some((_, 1_000)) => {}
+        Some((_, 1)) => warn(
             py,
             c"a timestamp of 10 digits is read as milliseconds, in 1970: multiply seconds by 1000, or pass a datetime",
-        )?;
+        )?,
+        Some(_) => warn(
+            py,
+            c"a timestamp of 16 or 19 digits is read as milliseconds: divide microseconds by 1000, or pass a datetime",
+        )?,
     }
     Ok(number)
 }

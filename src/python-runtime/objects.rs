@@ -16,8 +16,9 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyImportError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
-use strandline_arrow::json::{Number, number_of};
-use strandline_arrow::schema_values::alone::distant_time;
+use strandline_codecs::alone::distant_time;
+use strandline_columns::types::per_second;
+use strandline_json::Type;
 
 /// The day with number 0 in Python's calendar that Arrow counts from.
 const EPOCH: i32 = 719_163;
@@ -83,12 +84,7 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
             datetime()?.call_method1("timedelta", (0, 0, micros))
         }
         DataType::Timestamp(unit, zone) => {
-            let per_second = match unit {
-                TimeUnit::Second => 1,
-                TimeUnit::Millisecond => 1_000,
-                TimeUnit::Microsecond => 1_000_000,
-                TimeUnit::Nanosecond => 1_000_000_000,
-            };
+            let per_second = per_second(*unit);
             let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
             if let Some(text) = distant_time(array.data_type(), number) {
                 return text.into_bound_py_any(py);
@@ -152,9 +148,7 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
             }
         } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
             let text = value.str()?.extract::<String>()?;
-            if let (Some(Number::Double | Number::Small), Ok(double)) =
-                (number_of(text.as_bytes()), text.parse::<f64>())
-            {
+            if let (Some(Type::Double | Type::Small), Ok(double)) = (Type::of(text.as_bytes()), text.parse::<f64>()) {
                 parent.set_item(key, double)?;
             }
         }

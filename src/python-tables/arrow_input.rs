@@ -15,8 +15,8 @@ use arrow_schema::{ArrowError, Schema, SchemaRef};
 use pyo3::exceptions::{PyStopIteration, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
-use strandline_arrow::encoders;
 use strandline_arrow::plan::{Made, Placed};
+use strandline_columns::encoder;
 use strandline_python_runtime::signals::Raised;
 
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
@@ -30,7 +30,7 @@ use crate::table_spec::{Batches, TableSpec};
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
 pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     let options = &spec.options;
-    let mut whole: Vec<&String> = options.headers.iter().collect();
+    let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
         Made::Column(name) => Some(name),
         Made::Null | Made::Object(_) | Made::Rest | Made::RestAndKey => None,
@@ -40,8 +40,9 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     }
     let frames = data.py().import("strandline._frames")?;
     let (keys, values) = (names(&options.key), names(&options.value));
-    let exported =
-        frames.call_method1("exported", (data, whole, options.timestamp.as_deref(), keys, values, spec.is_json))?;
+    let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
+    let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
+    let exported = frames.call_method1("exported", arguments)?;
     let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
     let batches = read(&data)?;
     if json.is_empty() {
@@ -49,7 +50,7 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     }
     let schema = batches.schema();
     let fields = schema.fields().iter().map(|field| match json.contains(field.name()) {
-        true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoders::JSON)]),
+        true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
         false => field.as_ref().clone(),
     });
     // The plan of the records uses only the schema of the reader, not those of its batches.

@@ -1,7 +1,7 @@
 //! The record batches of a scan, one by one, for libraries with Arrow's PyCapsule interface; and the warning about
 //! fields without a column.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,10 +39,25 @@ pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Ite
     source::warn(py, &columns.into_iter().map(sentence).collect::<Vec<_>>())
 }
 
-/// Warns about all that a reader has noted.
-fn warn_at_end(py: Python<'_>, topic: &str, reader: &ScanReader) -> PyResult<()> {
-    warn(py, topic, reader.left_out())?;
-    warn_of_untyped(py, reader.untyped())
+/// All that a reader has noted.
+#[derive(Default, PartialEq)]
+struct Noted {
+    left_out: BTreeMap<String, u64>,
+    untyped: BTreeSet<String>,
+    warnings: Vec<String>,
+}
+
+impl Noted {
+    fn of(reader: &ScanReader) -> Noted {
+        let warnings = reader.warnings().iter().cloned().collect();
+        Noted { left_out: reader.left_out().clone(), untyped: reader.untyped().clone(), warnings }
+    }
+
+    fn warn(&self, py: Python<'_>, topic: &str) -> PyResult<()> {
+        warn(py, topic, &self.left_out)?;
+        warn_of_untyped(py, &self.untyped)?;
+        source::warn(py, &self.warnings)
+    }
 }
 
 /// A reader for code that may not be Python: at its end it warns about fields that have no column.
@@ -63,11 +78,10 @@ impl Iterator for Warning {
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.reader.next();
-        let has_notes = !self.reader.left_out().is_empty() || !self.reader.untyped().is_empty();
         // Some consumers ask once more at the end.
-        if next.is_none() && !std::mem::replace(&mut self.ended, true) && has_notes {
+        if next.is_none() && !std::mem::replace(&mut self.ended, true) && Noted::of(&self.reader) != Noted::default() {
             // While the interpreter exits, the warning cannot be shown.
-            let warned = Python::try_attach(|py| warn_at_end(py, &self.topic, &self.reader));
+            let warned = Python::try_attach(|py| Noted::of(&self.reader).warn(py, &self.topic));
             return warned.and_then(Result::err).map(|error| Err(ArrowError::ExternalError(Box::new(error))));
         }
         next
@@ -138,12 +152,8 @@ impl NativeBatches {
         match batches.next(py)? {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
             Ok(None) => {
-                let reader = batches.reader.lock();
-                let (left_out, untyped) = (reader.left_out().clone(), reader.untyped().clone());
-                drop(reader);
-                warn(py, &self.topic, &left_out)?;
-                warn_of_untyped(py, &untyped)?;
-                Ok(None)
+                let noted = Noted::of(&batches.reader.lock());
+                noted.warn(py, &self.topic).map(|()| None)
             }
             Err(ScanError::Outgrown) => {
                 self.outgrown.store(true, Ordering::Relaxed);
@@ -157,6 +167,12 @@ impl NativeBatches {
     #[getter]
     fn outgrown(&self) -> bool {
         self.outgrown.load(Ordering::Relaxed)
+    }
+
+    /// Whether a valid value so far is null because it does not fit the inferred type of its column.
+    #[getter]
+    fn has_lost_values(&self) -> PyResult<bool> {
+        Ok(self.inner.get()?.reader.lock().has_lost_values())
     }
 
     /// The number of offsets that were read, and their total.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_arrow::store::StoreSource;
 use strandline_arrow::{Binary, Form, LogSource, ValueSchemas};
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_log::ReadOnlyDir;
 use strandline_log::fs::RealFs;
 use strandline_python_runtime as runtime;
@@ -78,7 +78,7 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
 pub(crate) fn schemas(py: Python<'_>, dir: &Path, form: Form) -> PyResult<Arc<ValueSchemas>> {
     let opened = runtime::outside(py, || LogSource::in_dir(&ReadOnlyDir::open(RealFs::shared(), dir)?, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
-        Some((source, _)) => ValueSchemas::of_topic(Arc::new(source), form).map_err(errors::scan),
+        Some((source, _)) => strandline_arrow::stored_schemas(Arc::new(source), form).map_err(errors::scan),
         None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let sentence = format!("{} has no schemas: its broker had no schema registry", dir.display());

@@ -388,6 +388,12 @@ impl NativeScan {
         runtime::join(py, &mut runtime::apart(move || scan.count())?)?.map_err(errors::scan)
     }
 
+    /// Return about how many bytes of the log it has.
+    fn estimated_size(&self, py: Python<'_>) -> PyResult<u64> {
+        let scan = self.scan.get()?.clone();
+        runtime::join(py, &mut runtime::apart(move || scan.estimated_size())?)?.map_err(errors::scan)
+    }
+
     /// Return the same scan with only these of its columns, in this order.
     fn select(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
         let mut scan = self.scan.get()?.clone();

@@ -103,11 +103,14 @@ impl Inner {
         let new = follow.left_out().iter().filter(|(field, _)| !known.contains(*field));
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
+        let warnings: Vec<String> =
+            follow.warnings().iter().filter(|it| known.insert((*it).clone())).cloned().collect();
         drop(known);
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.
         drop(follow);
         batches::warn(py, topic, &new)?;
+        strandline_python_source::warn(py, &warnings)?;
         untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
     }
 

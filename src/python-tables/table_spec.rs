@@ -22,8 +22,8 @@ const TEXT_KEY: &str = "__key_as_text__";
 /// The checked arguments of `send_table`.
 pub struct TableSpec {
     pub(crate) options: TableOptions,
-    /// Whether the value is JSON, with a schema or without.
-    pub(crate) is_json: bool,
+    /// The format of the value.
+    pub(crate) format: String,
     has_text_key: bool,
 }
 
@@ -46,7 +46,7 @@ impl TableSpec {
         if keep {
             options.value = Made::RestAndKey;
         }
-        Ok(TableSpec { options, is_json: format.starts_with("json"), has_text_key: key_format == "text" })
+        Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text" })
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.

@@ -1,16 +1,15 @@
 //! JSON as a tree that keeps every digit of its numbers, and may be as deep as a schema needs.
 //!
-//! The numbers of `serde_json` are 64 bits wide, and its parser ends at 128 levels, which are 42 Avro records. So objects
-//! and lists are parsed here, and the digits of the numbers that a double would change are stored beside the tree.
+//! The numbers of `serde_json` are 64 bits wide, and its parser ends at 128 levels, which are 42 Avro records. So only its
+//! tree is used, and the digits of the numbers that a double would change are stored beside it.
 
-use std::cmp::Ordering;
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
-
-/// How deep objects and lists may contain each other. An Avro record takes three levels.
-const MAX_DEPTH: usize = 320;
+use strandline_json::number::Parts;
+use strandline_json::{MAX_DEPTH, Reader, Strictness};
 
 /// A parsed text; see the module.
 #[derive(Debug, Clone)]
@@ -41,21 +40,10 @@ impl Document {
     /// # Errors
     /// It is no JSON, or too deep.
     pub fn parse(text: &[u8]) -> Result<Document, String> {
-        let mut parser = Parser { rest: text, quotes: false, has_rounded: false, is_deep: false };
-        let Some(root) = parser.whole().map(Arc::new) else {
-            if parser.is_deep {
-                return Err(format!("its JSON is nested more than {MAX_DEPTH} deep"));
-            }
-            let error = serde_json::from_slice::<Value>(text).err().map(|error| error.to_string());
-            let error = error.filter(|error| !error.starts_with("recursion"));
-            let error = error.unwrap_or_else(|| format!("invalid at byte {}", text.len() - parser.rest.len()));
-            return Err(format!("it is no JSON: {error}"));
-        };
-        let mut digits = HashMap::new();
-        if let Some(quoted) =
-            parser.has_rounded.then(|| Parser { rest: text, quotes: true, ..parser }.whole()).flatten()
-        {
-            find_digits(&root, &quoted, &mut digits);
+        let mut parser = Parser::default();
+        let (root, mut digits) = (Arc::new(parser.whole(text)?), HashMap::new());
+        if parser.has_rounded {
+            find_digits(&root, &Parser { quotes: true, ..Parser::default() }.whole(text)?, &mut digits);
         }
         Ok(Document { root, digits })
     }
@@ -71,9 +59,11 @@ impl Document {
     }
 
     /// Returns the exact number in a part of the tree; `None` if it is no number.
-    pub(crate) fn number(&self, value: &Value) -> Option<Decimal> {
+    pub(crate) fn number(&self, value: &Value) -> Option<Parts> {
         let number = value.as_number()?;
-        self.digits.get(&address(value)).map_or_else(|| Decimal::of(&number.to_string()), |text| Decimal::of(text))
+        self.digits
+            .get(&address(value))
+            .map_or_else(|| Parts::of(number.to_string().as_bytes()), |text| Parts::of(text.as_bytes()))
     }
 
     /// Returns whether a part of this document equals a part of another one. 1.0 equals 1.
@@ -144,113 +134,54 @@ fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>)
     }
 }
 
-struct Parser<'a> {
-    rest: &'a [u8],
+#[derive(Default)]
+struct Parser {
     /// Whether a number that would be rounded becomes a string with its digits.
     quotes: bool,
     has_rounded: bool,
     is_deep: bool,
 }
 
-impl Parser<'_> {
-    fn whole(&mut self) -> Option<Value> {
-        self.value(0).filter(|_| self.rest.trim_ascii_start().is_empty())
-    }
-
-    /// Skips a sign if it is next.
-    fn takes(&mut self, sign: u8) -> bool {
-        self.rest = self.rest.trim_ascii_start();
-        self.rest.strip_prefix(&[sign]).map(|rest| self.rest = rest).is_some()
-    }
-
-    fn value(&mut self, depth: usize) -> Option<Value> {
-        if depth > MAX_DEPTH {
-            self.is_deep = true;
-            return None;
-        }
-        if self.takes(b'[') {
-            let mut items = Vec::new();
-            while !self.takes(b']') {
-                (items.is_empty() || self.takes(b',')).then_some(())?;
-                items.push(self.value(depth + 1)?);
-            }
-            return Some(Value::Array(items));
-        }
-        if !self.takes(b'{') {
-            return self.single(self.quotes);
-        }
-        let mut members = Map::new();
-        while !self.takes(b'}') {
-            (members.is_empty() || self.takes(b',')).then_some(())?;
-            let Value::String(name) = self.single(false)? else { return None };
-            self.takes(b':').then_some(())?;
-            members.insert(name, self.value(depth + 1)?);
-        }
-        Some(Value::Object(members))
-    }
-
-    /// Parses a value that is neither an object nor a list.
-    fn single(&mut self, quotes: bool) -> Option<Value> {
-        let rest = self.rest.trim_ascii_start();
-        let mut end = rest.iter().take_while(|it| it.is_ascii_alphanumeric() || b"+-.".contains(it)).count();
-        if rest.first() == Some(&b'"') {
-            end = 1;
-            while *rest.get(end)? != b'"' {
-                end += if rest[end] == b'\\' { 2 } else { 1 };
-            }
-            end += 1;
-        }
-        let text = str::from_utf8(&rest[..end]).ok()?;
-        let value: Value = serde_json::from_str(text).ok()?;
-        self.rest = &rest[end..];
-        let may_be_rounded = value.is_f64() && (end > 15 || text.contains(['e', 'E']));
-        let is_rounded = may_be_rounded && Decimal::of(text) != Decimal::of(&value.to_string());
-        self.has_rounded |= is_rounded;
-        Some(if is_rounded && quotes { text.into() } else { value })
-    }
-}
-
-/// A number of any size: its digits without zeros at either end, times a power of ten.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Decimal {
-    /// -1, 0 or 1.
-    sign: i8,
-    digits: String,
-    exponent: i64,
-}
-
-impl Decimal {
-    /// Reads a valid number of JSON.
-    fn of(text: &str) -> Option<Decimal> {
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let all = [whole.trim_start_matches('-'), fraction].concat();
-        let kept = all.trim_end_matches('0');
-        let exponent =
-            i64::from(exponent.parse::<i32>().ok()?) - fraction.len() as i64 + (all.len() - kept.len()) as i64;
-        let digits = kept.trim_start_matches('0').to_owned();
-        Some(match digits.is_empty() {
-            true => Decimal { sign: 0, digits, exponent: 0 },
-            false => Decimal { sign: if text.starts_with('-') { -1 } else { 1 }, digits, exponent },
+impl Parser {
+    fn whole(&mut self, text: &[u8]) -> Result<Value, String> {
+        let mut json = Reader::with(text, Strictness::Standard);
+        self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| match self.is_deep {
+            true => format!("its JSON is nested more than {MAX_DEPTH} deep"),
+            false => format!("it is no JSON: {}", json.error()),
         })
     }
 
-    pub(crate) fn is_integer(&self) -> bool {
-        self.exponent >= 0
-    }
-
-    pub(crate) fn compare(&self, other: &Decimal) -> Ordering {
-        let [own, others] = [self, other].map(|it| (it.exponent + it.digits.len() as i64, it.digits.as_str()));
-        self.sign.cmp(&other.sign).then(if self.sign < 0 { others.cmp(&own) } else { own.cmp(&others) })
-    }
-
-    /// Returns whether it is a whole multiple of `step`; `None` if that is 0 or has more than 37 digits.
-    pub(crate) fn is_multiple_of(&self, step: &Decimal) -> Option<bool> {
-        let divisor = step.digits.parse::<u128>().ok().filter(|_| step.digits.len() <= 37)?;
-        let Ok(zeros) = usize::try_from(self.exponent - step.exponent) else { return Some(self.sign == 0) };
-        // The divisor has fewer than 128 factors 2 and 5, so further zeros change nothing.
-        let digits = self.digits.bytes().chain(std::iter::repeat_n(b'0', zeros.min(128)));
-        Some(digits.fold(0, |rest, digit| (rest * 10 + u128::from(digit - b'0')) % divisor) == 0)
+    fn value(&mut self, json: &mut Reader<'_>, depth: usize) -> Option<Value> {
+        self.is_deep = depth > MAX_DEPTH;
+        let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
+        Some(match json.peek().filter(|_| !self.is_deep)? {
+            b'[' => {
+                let (mut items, mut has_more) = (Vec::new(), json.open(b']')?);
+                while has_more {
+                    items.push(self.value(json, depth + 1)?);
+                    has_more = json.more(b']')?;
+                }
+                Value::Array(items)
+            }
+            b'{' => {
+                let (mut members, mut has_more) = (Map::new(), json.open(b'}')?);
+                while has_more {
+                    members.insert(utf8(json.name()?)?, self.value(json, depth + 1)?);
+                    has_more = json.more(b'}')?;
+                }
+                Value::Object(members)
+            }
+            b'"' => Value::String(utf8(json.string()?)?),
+            _ => {
+                let text = str::from_utf8(json.skip()?).ok()?;
+                let value: Value = text.parse().ok()?;
+                let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
+                let is_rounded =
+                    may_be_rounded && Parts::of(text.as_bytes()) != Parts::of(value.to_string().as_bytes());
+                self.has_rounded |= is_rounded;
+                if is_rounded && self.quotes { text.into() } else { value }
+            }
+        })
     }
 }
 
@@ -272,15 +203,5 @@ mod tests {
             assert!(Document::parse(text.as_bytes()).unwrap_err().starts_with("it is no JSON"), "{text}");
         }
         assert!(Document::parse(&[b'['; 100_000]).unwrap_err().contains("nested more than"));
-    }
-
-    #[test]
-    fn numbers_are_compared_and_divided_exactly() {
-        let of = |text| Decimal::of(text).unwrap();
-        let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(of);
-        assert!(rising.is_sorted_by(|one, other| one.compare(other).is_lt()));
-        for (number, step, is) in [("0.3", "0.1", true), ("7", "5", false), ("1e300", "8", true), ("0", "50", true)] {
-            assert_eq!(of(number).is_multiple_of(&of(step)), Some(is), "{number} {step}");
-        }
     }
 }

@@ -1,10 +1,8 @@
 //! Replaces or leaves out fields in the text of a JSON value. All other bytes stay as they are: numbers keep their digits.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
-/// How deep a value may be nested.
-const DEEPEST: usize = 128;
+use strandline_json::{MAX_DEPTH, Reader, raw};
 
 /// A field to replace: its place in the list of names, and the rest of its name, with dots for fields of fields.
 pub(super) type Field<'a> = (usize, &'a str);
@@ -27,109 +25,87 @@ pub(super) fn replace(
 
 /// Returns the brackets, names and values of `text` without these fields; `None` if it is not JSON.
 pub(super) fn tokens_without<'a>(text: &'a [u8], fields: &[Field<'_>]) -> Option<Vec<&'a [u8]>> {
-    let tokens = Walk::through(text, fields, &|_| String::new(), true).ok()?.tokens?;
-    Some(tokens.into_iter().map(|token| &text[token]).collect())
+    Walk::through(text, fields, &|_| String::new(), true).ok()?.tokens
 }
 
-/// A walk through valid JSON.
-struct Walk<'a> {
-    text: &'a [u8],
-    at: usize,
+/// A walk through JSON.
+struct Walk<'a, 'p> {
+    json: Reader<'a>,
     masked: Vec<u8>,
     /// The text before this position is in `masked`.
     copied: usize,
-    pseudonym: &'a dyn Fn(&[u8]) -> String,
+    pseudonym: &'p dyn Fn(&[u8]) -> String,
     found: BTreeSet<usize>,
-    /// The positions of everything but the named fields, if they are requested.
-    tokens: Option<Vec<Range<usize>>>,
+    /// Everything but the named fields, if it is requested.
+    tokens: Option<Vec<&'a [u8]>>,
+    is_deep: bool,
 }
 
-impl<'a> Walk<'a> {
+impl<'a, 'p> Walk<'a, 'p> {
     fn through(
         text: &'a [u8],
         fields: &[Field<'_>],
-        pseudonym: &'a dyn Fn(&[u8]) -> String,
+        pseudonym: &'p dyn Fn(&[u8]) -> String,
         with_tokens: bool,
-    ) -> Result<Walk<'a>, String> {
-        serde_json::from_slice::<serde::de::IgnoredAny>(text).map_err(|error| error.to_string())?;
-        let (masked, tokens) = (Vec::with_capacity(text.len()), with_tokens.then(Vec::new));
-        let mut walk = Walk { text, at: 0, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens };
-        walk.value(fields, false, 0).map(|()| walk)
-    }
-
-    /// Notes the token that ends at the current position, unless it belongs to a named field.
-    fn token(&mut self, start: usize, is_named: bool) {
-        if let Some(tokens) = self.tokens.as_mut().filter(|_| !is_named) {
-            tokens.push(start..self.at);
+    ) -> Result<Walk<'a, 'p>, String> {
+        let (json, masked, tokens) = (Reader::new(text), Vec::with_capacity(text.len()), with_tokens.then(Vec::new));
+        let mut walk = Walk { json, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens, is_deep: false };
+        match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
+            Some(()) => Ok(walk),
+            None if walk.is_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
+            None => Err(walk.json.error().to_string()),
         }
     }
 
-    /// Skips blanks and separators, and returns the next byte.
-    fn next(&mut self) -> Option<u8> {
-        while self.text.get(self.at).is_some_and(|byte| byte.is_ascii_whitespace() || b",:".contains(byte)) {
-            self.at += 1;
-        }
-        self.text.get(self.at).copied()
-    }
-
-    /// Reads a string, and returns its content.
-    fn string(&mut self) -> String {
-        let start = self.at;
-        self.at += 1;
-        while let Some(byte) = self.text.get(self.at).filter(|byte| **byte != b'"') {
-            self.at += if *byte == b'\\' { 2 } else { 1 };
-        }
-        self.at = self.text.len().min(self.at + 1);
-        let quoted = &self.text[start..self.at];
-        // Half of a surrogate pair is valid JSON, and no text.
-        serde_json::from_slice(quoted).unwrap_or_else(|_| String::from_utf8_lossy(quoted).into_owned())
+    /// Notes a token, unless it belongs to a named field.
+    fn token(&mut self, token: &'a [u8], is_named: bool) {
+        self.tokens.iter_mut().filter(|_| !is_named).for_each(|tokens| tokens.push(token));
     }
 
     /// Reads a value. With `is_named`, everything in it is replaced.
-    fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Result<(), String> {
-        if depth > DEEPEST {
-            return Err(format!("it is nested deeper than {DEEPEST}"));
-        }
-        let (first, start) = (self.next(), self.at);
-        let replacement = match first {
-            Some(open @ (b'[' | b'{')) => {
-                self.at += 1;
-                self.token(start, is_named);
-                while self.next().is_some_and(|byte| !b"]}".contains(&byte)) {
-                    match open {
-                        b'[' => self.value(fields, is_named, depth + 1)?,
-                        _ => self.field(fields, is_named, depth + 1)?,
-                    }
-                }
-                self.at += 1;
-                self.token(self.at - 1, is_named);
-                return Ok(());
-            }
-            Some(b'"') => {
-                let content = self.string();
-                is_named.then(|| format!("\"{}\"", (self.pseudonym)(content.as_bytes())))
-            }
-            _ => {
-                let is_end = |byte: &u8| byte.is_ascii_whitespace() || b",]}".contains(byte);
-                self.at += self.text[start..].iter().position(is_end).unwrap_or(self.text.len() - start);
-                let neutral = if matches!(first, Some(b't' | b'f')) { "false" } else { "0" };
-                (is_named && first != Some(b'n')).then(|| neutral.to_owned())
-            }
+    fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
+        self.is_deep = depth > MAX_DEPTH;
+        let brackets = match self.json.peek().filter(|_| !self.is_deep)? {
+            b'[' => b"[]",
+            b'{' => b"{}",
+            _ => return self.single(is_named),
         };
-        self.token(start, is_named);
-        if let Some(replacement) = replacement {
-            self.masked.extend_from_slice(&self.text[self.copied..start]);
-            self.masked.extend_from_slice(replacement.as_bytes());
-            self.copied = self.at;
+        self.token(&brackets[..1], is_named);
+        let mut has_more = self.json.open(brackets[1])?;
+        while has_more {
+            match brackets {
+                b"[]" => self.value(fields, is_named, depth + 1)?,
+                _ => self.field(fields, is_named, depth + 1)?,
+            }
+            has_more = self.json.more(brackets[1])?;
         }
-        Ok(())
+        self.token(&brackets[1..], is_named);
+        Some(())
+    }
+
+    /// Reads a value that is neither a list nor an object.
+    fn single(&mut self, is_named: bool) -> Option<()> {
+        let value = self.json.skip()?;
+        self.token(value, is_named);
+        if is_named && value != b"null" {
+            let replacement = match raw::string(value) {
+                Some(content) => format!("\"{}\"", (self.pseudonym)(content.as_bytes())),
+                None => if matches!(value, b"true" | b"false") { "false" } else { "0" }.to_owned(),
+            };
+            let read = self.json.since(self.copied);
+            self.masked.extend(read[..read.len() - value.len()].iter().chain(replacement.as_bytes()));
+            self.copied = self.json.position();
+        }
+        Some(())
     }
 
     /// Reads a field of an object.
-    fn field(&mut self, fields: &[Field<'_>], mut is_named: bool, depth: usize) -> Result<(), String> {
-        let (start, name, mut inner) = (self.at, self.string(), Vec::new());
+    fn field(&mut self, fields: &[Field<'_>], mut is_named: bool, depth: usize) -> Option<()> {
+        self.json.before_name()?;
+        let (quoted, mut inner) = (self.json.skip()?, Vec::new());
+        let name = raw::string(quoted)?;
         for (index, field) in fields {
-            match field.strip_prefix(&name) {
+            match field.strip_prefix(&*name) {
                 Some("") => {
                     is_named = true;
                     self.found.insert(*index);
@@ -137,7 +113,8 @@ impl<'a> Walk<'a> {
                 rest => inner.extend(rest.and_then(|rest| rest.strip_prefix('.')).map(|rest| (*index, rest))),
             }
         }
-        self.token(start, is_named);
+        self.token(quoted, is_named);
+        self.json.after_name()?;
         self.value(&inner, is_named, depth)
     }
 }

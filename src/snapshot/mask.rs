@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 use ring::hmac;
 use serde_json::Value;
-use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, BatchError, Content};
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field as ArrowField, Fields};
-use strandline_arrow::json::{Number, number_of, raw};
 use strandline_iceberg::schema::{Field, Ids, Plain, Type};
+pub(super) use strandline_json::Type as Leaf;
+use strandline_json::raw;
 
 /// How deep columns may contain each other. Each level takes three in the table's metadata, and parsers of JSON have limits.
 pub(super) const MAX_DEPTH: usize = 32;
@@ -24,26 +25,6 @@ pub(super) fn most_lists(columns: &[Field]) -> usize {
     columns.iter().map(|column| lists(&column.kind)).fold(MAX_LISTS, usize::max)
 }
 
-/// A type that is no list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leaf {
-    /// Null, or the items of an empty list.
-    Unknown,
-    Boolean,
-    /// An integer that a double holds too.
-    Small,
-    Long,
-    /// An integer of up to 20 digits.
-    Unsigned,
-    Double,
-    Text,
-    Object,
-    /// A value without a type: a list of several types, or a number with too many digits.
-    Json,
-    /// The type of a column that no JSON value has.
-    Other,
-}
-
 /// A type within this many lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Class {
@@ -57,40 +38,26 @@ impl Class {
     /// Returns the type of a value within `lists` lists; `None` if it is no JSON.
     #[inline]
     pub(super) fn of(value: &[u8], lists: usize) -> Option<Class> {
-        let leaf = match value {
-            [b'"', ..] => Leaf::Text,
-            [b'{', ..] => Leaf::Object,
-            [b'[', ..] if lists >= MAX_DEPTH => return Some(JSON),
-            [b'[', ..] => {
+        match Leaf::of(value)? {
+            Leaf::Json => Some(JSON),
+            Leaf::List if lists >= MAX_DEPTH => Some(JSON),
+            Leaf::List => {
                 let empty = Class { lists: lists + 1, leaf: Leaf::Unknown };
                 let add = |all: Class, item| Some(all.join(Class::of(item, lists + 1)?).unwrap_or(JSON));
-                return raw::items(value)?.into_iter().try_fold(empty, add);
+                raw::items(value)?.into_iter().try_fold(empty, add)
             }
-            b"null" => Leaf::Unknown,
-            b"true" | b"false" => Leaf::Boolean,
-            _ => match number_of(value)? {
-                Number::Small => Leaf::Small,
-                Number::Long => Leaf::Long,
-                Number::Unsigned => Leaf::Unsigned,
-                Number::Double => Leaf::Double,
-                Number::Text => return Some(JSON),
-            },
-        };
-        Some(Class { lists, leaf })
+            leaf => Some(Class { lists, leaf }),
+        }
     }
 
     /// Returns the type that holds the values of both exactly, if there is one.
     #[inline]
     pub(super) fn join(self, other: Class) -> Option<Class> {
-        use Leaf::{Double, Long, Small, Unknown, Unsigned};
         match (self.leaf, other.leaf) {
-            _ if self == other => Some(self),
-            (Unknown, _) if self.lists <= other.lists => Some(other),
-            (_, Unknown) if other.lists <= self.lists => Some(self),
+            (Leaf::Unknown, _) if self.lists <= other.lists => Some(other),
+            (_, Leaf::Unknown) if other.lists <= self.lists => Some(self),
             _ if self.lists != other.lists => None,
-            (Small, Long | Unsigned | Double) | (Long, Unsigned) => Some(other),
-            (Long | Unsigned | Double, Small) | (Unsigned, Long) => Some(self),
-            _ => None,
+            (own, other) => own.join(other).map(|leaf| Class { leaf, ..self }),
         }
     }
 

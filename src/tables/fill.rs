@@ -10,7 +10,7 @@ use arrow_select::take::take;
 use strandline_arrow::ScanError;
 use strandline_arrow::scan::{Position, Scan, ScanOptions};
 use strandline_arrow::schema::{Binary, Column, Shape};
-use strandline_arrow::schema_values::catalog::ValueSchemas;
+use strandline_codecs::catalog::ValueSchemas;
 use strandline_common::ids::Offset;
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::data::{DataWriter, Written};

@@ -14,9 +14,9 @@ use std::collections::{HashMap, HashSet};
 use std::io::Write;
 
 use arrow_schema::{Field as ArrowField, Fields};
-use strandline_arrow::json::raw::{self, Member};
 use strandline_iceberg::fields::{FieldColumns, Notes, Role, short_name};
 use strandline_iceberg::schema::{FIELD_ID, Field, Ids};
+use strandline_json::raw::{self, Member};
 
 use super::classes::{Class, JSON, Leaf, MAX_DEPTH, most_lists};
 use super::fill::Columns;

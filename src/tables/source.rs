@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_arrow::source::{Cursor, LocalPartition, PartitionRange, SharedSource, Source};
 use strandline_arrow::{FetchSource, Form, LogSource, ScanError, ValueSchemas};
 use strandline_client::ClientError;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::Network;
@@ -156,7 +156,7 @@ impl Tables {
                 }
             }
         };
-        let reading = self.node.shutdown.blocking(move || ValueSchemas::of_topic(source, Form::Value));
+        let reading = self.node.shutdown.blocking(move || strandline_arrow::stored_schemas(source, Form::Value));
         Ok(reading.await.ok_or(TableError::Stopping)??)
     }
 

@@ -9,9 +9,10 @@ use arrow_cast::cast;
 use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, TimeUnit};
 use arrow_select::filter::filter;
 use arrow_select::take::take;
+use strandline_arrow::ScanError;
 use strandline_arrow::schema::Column;
-use strandline_arrow::schema_values::alone::{Group, by_schema};
-use strandline_arrow::{ScanError, json};
+use strandline_codecs::alone::{Group, by_schema};
+use strandline_columns as json;
 use strandline_iceberg::schema::Ids;
 
 use super::classes::{MAX_DEPTH, most_lists};
@@ -52,7 +53,9 @@ impl Writing<'_> {
             }
             Values::WithSchemas(schemas) => {
                 let lists = most_lists(&self.files.columns.schema.fields);
-                for group in by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists)? {
+                for group in
+                    by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?
+                {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),
                         Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,

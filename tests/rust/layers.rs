@@ -70,7 +70,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "src/common/os/",
             "src/store/",
             "src/cli/",
-            "src/arrow/files/packed.rs",
+            "src/files/packed.rs",
             "src/security/files.rs",
             "src/python/cluster/access.rs",
         ],

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::RecordBatch;
-use arrow_schema::SchemaRef;
+use arrow_schema::{Fields, SchemaRef};
 use futures_util::future::BoxFuture;
 use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, FetchedBatch, Polled, RebalanceEvent};
@@ -30,10 +30,10 @@ use strandline_protocol::ErrorCode;
 
 use self::gathered::{Gathered, Limits};
 use super::ScanError;
-use super::json::{Inference, count};
 use super::parts::ScanParts;
 use super::rows::{Finished, Rows};
 use super::schema::{Column, Shape};
+use strandline_columns::{Inference, count};
 
 /// The default of how long rows wait for more.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -70,6 +70,7 @@ pub struct Follow {
     /// Whether the cluster has returned metadata of the topic.
     met: bool,
     left_out: BTreeMap<String, u64>,
+    warnings: BTreeSet<String>,
     /// The offset after the returned rows of each partition.
     positions: BTreeMap<i32, Offset>,
     /// Whether the fields of JSON values are still to be inferred.
@@ -121,6 +122,7 @@ impl Follow {
             events: None,
             met: false,
             left_out: BTreeMap::new(),
+            warnings: BTreeSet::new(),
         })
     }
 
@@ -150,6 +152,11 @@ impl Follow {
     /// [`ScanReader::left_out`]: super::ScanReader::left_out
     pub fn left_out(&self) -> &BTreeMap<String, u64> {
         &self.left_out
+    }
+
+    /// Returns the warnings about the values so far.
+    pub fn warnings(&self) -> &BTreeSet<String> {
+        &self.warnings
     }
 
     /// Returns the partitions that are assigned now.
@@ -186,7 +193,8 @@ impl Follow {
                 if due || (waits.is_some() && left == Some(Duration::ZERO)) {
                     let of_keys = self.shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
                     for schemas in self.shape.schemas.iter().chain(of_keys) {
-                        schemas.load(&self.gathered.batches).await?;
+                        schemas.set_topic(&self.topic);
+                        schemas.load(self.gathered.batches.iter().flat_map(FetchedBatch::records)).await?;
                     }
                     return self.hand_out().map(Some);
                 }
@@ -374,7 +382,7 @@ impl Follow {
         for batch in &self.gathered.batches {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
-        let json = inference.finish().map_err(ScanError::Invalid)?;
+        let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
@@ -394,10 +402,11 @@ impl Follow {
         for batch in &self.gathered.batches {
             rows.add_fetched(batch);
         }
-        let Finished { batch: made, failed, left_out, .. } = rows.finish()?;
+        let Finished { batch: made, failed, left_out, warnings, .. } = rows.finish()?;
         if let (0, Some(error)) = (made.num_rows(), failed) {
             return Err(error);
         }
+        self.warnings.extend(warnings);
         left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
         for batch in self.gathered.take(made.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());

@@ -245,7 +245,7 @@ fn text_that_should_be_json_fails_only_its_row() {
     let options = TableOptions { value: Made::Rest, ..TableOptions::default() };
     let rows = records(&RecordBatch::try_new(schema, vec![texts]).unwrap(), &options);
     assert!(rows[0].is_ok());
-    assert!(rows[1].as_ref().unwrap_err().contains("is not valid JSON: EOF while parsing an object"));
+    assert!(rows[1].as_ref().unwrap_err().contains("is not valid JSON: it is incomplete"));
 }
 
 #[test]

@@ -7,16 +7,21 @@ use serde_json::{Value, json};
 use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
-use super::types::flat;
-use super::write_avro::Change;
+use crate::avro::write::Change;
+use strandline_columns::types::flat;
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
 /// another one, the reason is returned too.
-pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String, Option<String>), String> {
+pub(crate) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String, Option<String>), String> {
     let text = schema.text();
     let mut value = Document::parse(text.as_bytes())?.root().clone();
     let (taken, mut replaces) = (&mut HashSet::new(), None);
+    let mut seen = HashSet::new();
     for Change { record, column, is_new, reason } in changes {
+        // Several columns, or several kinds of dicts, may have this record as their type.
+        if !seen.insert((record.to_string(), column.name())) {
+            continue;
+        }
         let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
             fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: change that one"))?;
@@ -33,7 +38,6 @@ pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String
                     replaces.get_or_insert_with(|| reason.clone());
                 }
             }
-            // Two columns have this record as their type.
             Some(_) => {}
         }
     }
@@ -41,7 +45,7 @@ pub(super) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String
 }
 
 /// Returns the text of a schema whose values are no records, if its type null can be widened to the type in `new`.
-pub(super) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
+pub(crate) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
     let mut value = Document::parse(schema.text().as_bytes()).ok()?.root().clone();
     widen_null(&mut value, &or_null(new)).then(|| value.to_string())
 }
@@ -85,7 +89,7 @@ fn or_null(kind: Value) -> Value {
 }
 
 /// Returns the schema of these columns.
-pub(super) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
+pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
     let taken = &mut HashSet::new();
     if let ([field], true) = (fields, alone) {
         return avro_type(field.data_type(), field.name(), &name.name, taken);

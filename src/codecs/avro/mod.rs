@@ -3,58 +3,66 @@
 //! A schema is compiled once for the columns: then each value is read from its bytes straight into their cells. The
 //! writer's fields without a column are skipped.
 
+mod defaults;
+mod evolve;
+pub(crate) mod plan;
+pub(crate) mod recipe;
+mod text;
+pub(crate) mod types;
+mod write;
+
 use arrow_buffer::i256;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, unzigzag};
 
-use super::avro_plan::{Fields, Read, Top, Whole};
-use super::budget::{Budget, STEP};
-use super::cells::{Cells, Store};
-use super::decoded::Decoded;
+use crate::avro::plan::{Fields, Read, Top, Whole};
+use crate::budget::{Budget, STEP};
+use crate::cells::{Cells, Store};
+use crate::decoded::Decoded;
 
 /// How deep a value may contain others.
-pub(super) const MAX_DEPTH: usize = 200;
+pub(crate) const MAX_DEPTH: usize = 200;
 
-pub(super) const CUT: &str = "it ends too early";
-pub(super) const DEEP: &str = "its values are nested more than 200 deep";
+pub(crate) const CUT: &str = "it ends too early";
+pub(crate) const DEEP: &str = "its values are nested more than 200 deep";
 
 /// Reads Avro's binary format.
-pub(super) struct Input<'a, 's> {
-    pub(super) bytes: Reader<'a>,
-    pub(super) schema: &'s AvroSchema,
-    pub(super) budget: Budget,
+pub(crate) struct Input<'a, 's> {
+    pub(crate) bytes: Reader<'a>,
+    pub(crate) schema: &'s AvroSchema,
+    pub(crate) budget: Budget,
 }
 
 impl<'a, 's> Input<'a, 's> {
     /// Begins to read a value.
-    pub(super) fn new(schema: &'s AvroSchema, data: &'a [u8]) -> Input<'a, 's> {
+    pub(crate) fn new(schema: &'s AvroSchema, data: &'a [u8]) -> Input<'a, 's> {
         Input { bytes: Reader::new(data), schema, budget: Budget::of(data) }
     }
 
     /// Checks that the value has ended; returns by how many bytes it has grown its columns.
     #[inline]
-    pub(super) fn end(&self) -> Decoded<usize> {
+    pub(crate) fn end(&self) -> Decoded<usize> {
         if self.bytes.rest().is_empty() { self.budget.end() } else { Err("it has more bytes than its schema says") }
     }
 
     #[inline]
-    pub(super) fn long(&mut self) -> Decoded<i64> {
+    pub(crate) fn long(&mut self) -> Decoded<i64> {
         self.bytes.varint().map(unzigzag).ok_or(CUT)
     }
 
     #[inline]
-    pub(super) fn run(&mut self) -> Decoded<&'a [u8]> {
+    pub(crate) fn run(&mut self) -> Decoded<&'a [u8]> {
         let length = usize::try_from(self.long()?).map_err(|_| "a length is negative")?;
         self.bytes.slice(length).ok_or(CUT)
     }
 
     #[inline]
-    pub(super) fn index(&mut self, count: usize) -> Decoded<usize> {
+    pub(crate) fn index(&mut self, count: usize) -> Decoded<usize> {
         usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or("it has an unknown branch or symbol")
     }
 
     /// Calls `each` for all items of an array or a map, each of which adds `width` bytes to the columns.
-    pub(super) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
+    pub(crate) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
         loop {
             let count = self.long()?;
             if count < 0 {
@@ -76,7 +84,7 @@ impl<'a, 's> Input<'a, 's> {
 
     /// Reads a whole value into the next row of the columns, which have `row` cells before it.
     #[inline]
-    pub(super) fn whole(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
+    pub(crate) fn whole(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
         let top = match whole {
             Whole::One(top) => top,
             Whole::Union(branches) => &branches[self.index(branches.len())?],
@@ -100,7 +108,7 @@ impl<'a, 's> Input<'a, 's> {
     }
 
     /// Reads the fields of a record into its columns.
-    pub(super) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
+    pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
         for field in &fields.written {
             match field {
                 Ok((index, read)) => self.cell(read, &mut columns[*index])?,
@@ -112,7 +120,7 @@ impl<'a, 's> Input<'a, 's> {
     }
 
     /// Reads a value into a cell.
-    pub(super) fn cell(&mut self, read: &Read, cells: &mut Cells) -> Decoded {
+    pub(crate) fn cell(&mut self, read: &Read, cells: &mut Cells) -> Decoded {
         match (read, &mut cells.store) {
             (Read::Null, _) => {
                 cells.push_null();
@@ -221,7 +229,7 @@ impl<'a, 's> Input<'a, 's> {
     }
 
     /// Skips a value.
-    pub(super) fn skip(&mut self, id: TypeId, depth: usize) -> Decoded {
+    pub(crate) fn skip(&mut self, id: TypeId, depth: usize) -> Decoded {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
@@ -252,7 +260,7 @@ impl<'a, 's> Input<'a, 's> {
     }
 
     /// Returns the type of the next value: that of its branch if it is in a union.
-    pub(super) fn branch(&mut self, id: TypeId) -> Decoded<TypeId> {
+    pub(crate) fn branch(&mut self, id: TypeId) -> Decoded<TypeId> {
         match self.schema.kind(id) {
             Kind::Union(branches) => Ok(branches[self.index(branches.len())?]),
             _ => Ok(id),

@@ -7,16 +7,16 @@ use arrow_buffer::i256;
 use arrow_schema::{DataType, Field, Fields as Columns};
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
-use super::avro_types::{BRANCH, branch_names, branches};
-use super::cells::{Cells, Store};
-use super::decoded::{Decoded, MISFIT, VALUE};
-use super::json_marks::Mark;
-use super::logical::Logical;
-use super::types::{by_name, per_second, range_of};
+use crate::avro::types::{BRANCH, branch_names, branches};
+use crate::cells::{Cells, Store};
+use crate::decoded::{Decoded, MISFIT, VALUE};
+use crate::json_schema::marks::Mark;
+use crate::logical::Logical;
+use strandline_columns::types::{by_name, per_second, range_of};
 
 /// How a value of a writer becomes a cell.
 #[derive(Debug)]
-pub(super) enum Read {
+pub(crate) enum Read {
     Null,
     Boolean,
     /// An int or a long.
@@ -59,47 +59,47 @@ pub(super) enum Read {
 
 /// How the fields of a record become the cells of its columns.
 #[derive(Debug)]
-pub(super) struct Fields {
+pub(crate) struct Fields {
     /// In the order of the writer: the column and how to read it, or the type to skip.
-    pub(super) written: Vec<Result<(usize, Read), TypeId>>,
+    pub(crate) written: Vec<Result<(usize, Read), TypeId>>,
     /// The columns that the writer lacks.
-    pub(super) missing: Vec<usize>,
+    pub(crate) missing: Vec<usize>,
 }
 
 /// How a whole value becomes a row.
 #[derive(Debug)]
-pub(super) enum Whole {
+pub(crate) enum Whole {
     One(Top),
     Union(Vec<Top>),
 }
 
 /// How a value that is no union becomes a row.
 #[derive(Debug)]
-pub(super) enum Top {
+pub(crate) enum Top {
     Record(Fields),
     Column(usize, Read),
     Skip(TypeId),
 }
 
 /// The columns of a table or a struct.
-pub(super) struct Targets<'a> {
+pub(crate) struct Targets<'a> {
     fields: &'a Columns,
     by_name: HashMap<&'a str, usize>,
 }
 
 impl<'a> Targets<'a> {
-    pub(super) fn new(fields: &'a Columns) -> Targets<'a> {
+    pub(crate) fn new(fields: &'a Columns) -> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
     }
 
     /// Returns the column of a record's field: a column with another note than a mark in its metadata holds something else.
-    pub(super) fn field(&self, name: &str) -> Option<usize> {
+    pub(crate) fn field(&self, name: &str) -> Option<usize> {
         let is_plain = |column: &Field| column.metadata().is_empty() || Mark::of(column).is_some();
         self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))
     }
 
     /// Returns the columns that are not among `used`.
-    pub(super) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
+    pub(crate) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
         let used: HashSet<usize> = used.collect();
         (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
     }
@@ -122,7 +122,7 @@ fn check_apart(mut columns: impl Iterator<Item = usize>) -> Decoded {
 }
 
 /// Compiles a schema for the columns of a table. The fields without a column are added to `lacks`.
-pub(super) fn whole(
+pub(crate) fn whole(
     schema: &AvroSchema,
     fields: &Columns,
     cells: &mut [Cells],
@@ -156,7 +156,7 @@ pub(super) fn whole(
 ///
 /// # Errors
 /// The column cannot take its values.
-pub(super) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
+pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let kind = cells.kind().clone();
     let of_union = match &kind {
         DataType::Struct(fields) if fields.first().is_some_and(|it| it.metadata().contains_key(BRANCH)) => {
@@ -248,7 +248,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
 }
 
 /// Compiles the fields of a record. Those without a column are added to `lacks`.
-pub(super) fn record(
+pub(crate) fn record(
     schema: &AvroSchema,
     id: TypeId,
     targets: &Targets<'_>,

@@ -18,24 +18,24 @@
 
 use arrow_array::ArrayRef;
 use arrow_schema::{DataType, Field, Fields};
-use strandline_client::ClientError;
 use strandline_registry::avro::{AvroSchema, Kind, Name};
 use strandline_registry::client::{Latest, RegistryClient};
 use strandline_registry::difference::Roles;
 use strandline_registry::framing::put_prefix;
 use strandline_registry::{Definition, Parsed, SchemaType};
 
-use super::avro_types::branches;
-use super::decoded::VALUE;
-use super::write_avro::{Cell, Compiler, Misfit, Write};
-use super::write_cells::{bytes, is_null, widest};
-use super::write_schema::{changed, made, widened};
-use super::{WritesRows, check_registers};
-use crate::SendError;
+use crate::Error;
+use crate::avro::evolve::{changed, made, widened};
+use crate::avro::types::branches;
+use crate::avro::write::{Cell, Compiler, Misfit, Write};
+use crate::decoded::VALUE;
+use crate::given::{merged, merged_field};
+use crate::write_cells::{bytes, is_null, widest};
+use crate::{WritesRows, check_registers};
 
 /// How rows become Avro values.
 #[derive(Debug)]
-pub(crate) struct AvroRecipe {
+pub struct AvroRecipe {
     /// The indexes of the columns in the table.
     columns: Vec<usize>,
     /// The id in front of each value.
@@ -52,13 +52,13 @@ impl AvroRecipe {
     /// field of a record is given as `alone`.
     ///
     /// # Errors
-    /// [`SendError::Registry`]; [`SendError::Invalid`] for a column that Avro cannot have.
-    pub(crate) async fn register(
+    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Avro cannot have.
+    pub async fn register(
         registry: &RegistryClient,
         topic: &str,
         columns: &[(usize, &Field)],
         alone: bool,
-    ) -> Result<AvroRecipe, SendError> {
+    ) -> Result<AvroRecipe, Error> {
         let subject = registry.settings().subjects.subject(topic, &record_name(topic));
         let latest = registry.latest_version(&subject).await?;
         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
@@ -74,13 +74,13 @@ impl AvroRecipe {
             let kinds = fields.iter().map(|field| widest(field.data_type())).collect();
             AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone }
         };
-        let invalid =
-            |problem: String| SendError::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
-        let new = |name: &Name| made(&fields, name, alone).map_err(SendError::Invalid);
+        let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+        let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
+        let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
         let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Avro(schema))) => {
                 let mut compiler = Compiler::new(schema);
-                let (text, replaces) = match compiler.compile(schema.root(), &kind) {
+                let (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
                     Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
                     Ok(_) => {
                         check_registers(registry, &subject, &compiler.changes[0].reason)?;
@@ -100,13 +100,13 @@ impl AvroRecipe {
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
                 let text = new(&Name::new(&record_name(topic), ""))?.to_string();
-                let schema = AvroSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
+                let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
                 (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
             }
         };
         let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
         let mut compiler = Compiler::new(schema);
-        let write = compiler.compile(schema.root(), &kind);
+        let write = compiler.compile(schema.root(), &kind, &all);
         let write = write.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
         if let Some(change) = compiler.changes.pop() {
             return Err(invalid(change.reason));
@@ -143,7 +143,7 @@ impl WritesRows for AvroRecipe {
         &self.kinds
     }
 
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, ClientError> {
+    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
         out.clear();
         put_prefix(out, self.id, None);
         let written = match (&self.write, columns, self.alone) {
@@ -160,13 +160,12 @@ impl WritesRows for AvroRecipe {
             (write, [column], true) => write.cell(Cell::Of(column), row, out),
             (write, ..) => write.cell(Cell::Row(columns), row, out),
         };
-        let refused = |reason| ClientError::Invalid(format!("the row cannot be written as Avro: {reason}").into());
-        written.map(|()| true).map_err(refused)
+        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Avro: {reason}"))
     }
 }
 
 /// Returns the name of a record for a topic.
-pub(super) fn record_name(topic: &str) -> String {
+pub(crate) fn record_name(topic: &str) -> String {
     let name: String = topic.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }
 }

@@ -6,12 +6,12 @@
 use strandline_registry::avro::{Kind, Type, TypeId};
 use strandline_registry::definition::guid;
 
-use super::avro::{CUT, DEEP, Input, MAX_DEPTH};
-use super::avro_types::branch_names;
-use super::budget::STEP;
-use super::decoded::Decoded;
-use super::logical::Logical;
-use super::texts::{decimal, hex, number, text};
+use crate::avro::types::branch_names;
+use crate::avro::{CUT, DEEP, Input, MAX_DEPTH};
+use crate::budget::STEP;
+use crate::decoded::Decoded;
+use crate::logical::Logical;
+use crate::texts::{decimal, hex, number, text};
 
 /// Returns the kinds of JSON values that a type becomes, one bit each; 0 if no other type becomes such a value.
 fn json_kinds(known: &Type) -> u8 {
@@ -31,7 +31,7 @@ fn json_kinds(known: &Type) -> u8 {
 
 impl Input<'_, '_> {
     /// Writes a value of a union's branch as JSON, with the name of the branch if another one looks the same.
-    pub(super) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+    pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let (schema, own) = (self.schema, json_kinds(self.schema.get(id)));
         let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
         let similar = all.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & own != 0);
@@ -68,7 +68,7 @@ impl Input<'_, '_> {
     }
 
     /// Writes a value as JSON. At the top, texts have no quotes.
-    pub(super) fn json(&mut self, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+    pub(crate) fn json(&mut self, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }

@@ -22,13 +22,13 @@ use std::collections::{HashMap, HashSet};
 use arrow_schema::{DataType, Fields};
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
-use super::decoded::VALUE;
-use super::logical::Logical;
-use super::types::{Around, field, joined, joined_fields, list, map, marked, names};
+use crate::decoded::VALUE;
+use crate::logical::Logical;
+use strandline_columns::types::{Around, field, joined, joined_fields, list, map, marked, names};
 
 /// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
 /// has that name, and otherwise empty.
-pub(super) const BRANCH: &str = "avro.branch";
+pub(crate) const BRANCH: &str = "avro.branch";
 /// The largest fixed type whose column has a fixed size, which nulls take too.
 const MAX_FIXED: usize = 1024;
 
@@ -37,13 +37,13 @@ type Of<'a> = (&'a AvroSchema, TypeId);
 type Records = Around<(usize, TypeId)>;
 
 /// Returns the type of a column for whole values of these schemas.
-pub(super) fn column_type(schemas: &[&AvroSchema]) -> DataType {
+pub(crate) fn column_type(schemas: &[&AvroSchema]) -> DataType {
     let roots: Vec<Of<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
     kind_of(&roots, &mut Around::new())
 }
 
 /// Returns the columns for the fields of these schemas' values.
-pub(super) fn columns(schemas: &[&AvroSchema]) -> Fields {
+pub(crate) fn columns(schemas: &[&AvroSchema]) -> Fields {
     let spread = |schemas: &[&AvroSchema]| match column_type(schemas) {
         _ if schemas.is_empty() => Fields::empty(),
         DataType::Struct(fields) => fields,
@@ -58,7 +58,7 @@ pub(super) fn columns(schemas: &[&AvroSchema]) -> Fields {
 }
 
 /// Returns the branches of a union beside null; any other type is its own only branch.
-pub(super) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = TypeId> {
+pub(crate) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = TypeId> {
     let (branches, own) = match schema.kind(id) {
         Kind::Union(branches) => (branches.as_slice(), None),
         _ => (&[][..], Some(id)),
@@ -67,7 +67,7 @@ pub(super) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = 
 }
 
 /// Returns the short and the full name of a branch.
-pub(super) fn branch_names(kind: &Kind) -> (&str, String) {
+pub(crate) fn branch_names(kind: &Kind) -> (&str, String) {
     kind.named().map_or_else(|| (kind.word(), kind.word().to_owned()), |it| (&it.name.name, it.name.to_string()))
 }
 

@@ -4,25 +4,29 @@ use std::collections::HashMap;
 
 use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
-use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
+use arrow_schema::{DataType, FieldRef, Fields, TimeUnit, UnionFields};
 use serde_json::Value;
 use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 use strandline_registry::definition::guid_bytes;
 use strandline_registry::protobuf::wire::{put_varint, zigzag};
 
-use super::Written;
-use super::avro_types::{branch_names, branches};
-use super::logical::Logical;
-use super::texts::nanos;
-use super::types::flat;
-use super::write_cells::{bytes, decimal, double, float, integer, is_null, item_of, pair_of, within};
+use crate::Written;
+use crate::avro::defaults::put_default;
+use crate::avro::types::{branch_names, branches};
+use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_part};
+use crate::logical::Logical;
+use crate::texts::nanos;
+use crate::write_cells::{
+    Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, decimal, double, float, integer, is_null, within,
+};
+use strandline_columns::types::{flat, item_of, retyped};
 
 /// How many values the default of a field may have. Records may have themselves as their default.
 const MAX_DEFAULT: usize = 500;
 
 /// How a cell is written.
 #[derive(Debug)]
-pub(super) enum Write {
+pub(crate) enum Write {
     Null,
     Boolean,
     /// An int or a long, with the nanoseconds in a unit of the column and of the field.
@@ -50,14 +54,21 @@ pub(super) enum Write {
     /// The index of null, and the branch of each child of a struct.
     Branches(Option<i64>, Vec<(i64, Write)>),
     Array(Box<Write>),
-    Map(Box<Write>),
+    /// With how each type of its values is written.
+    Map(Entries, Vec<Write>),
+    /// How each child of a union of Arrow is written, by its type id; otherwise why it cannot be.
+    Kinds(Vec<(i8, Result<Write, String>)>),
+    /// A cell of this type as text.
+    Text(DataType, Box<Write>),
+    /// These bytes for a null, and any other cell as usual.
+    OrElse(Vec<u8>, Box<Write>),
     /// The name and the column or child of each field; otherwise the bytes of its default.
     Record(Vec<Result<(String, usize, Write), Vec<u8>>>),
 }
 
 /// Why a column cannot be written as a type.
 #[derive(Debug)]
-pub(super) enum Misfit {
+pub(crate) enum Misfit {
     /// Their kinds differ.
     Type(String),
     /// A field needs a column.
@@ -66,26 +77,26 @@ pub(super) enum Misfit {
 
 /// A field that a record lacks, or has with a type of another kind.
 #[derive(Debug)]
-pub(super) struct Change {
-    pub(super) record: Name,
-    pub(super) column: FieldRef,
-    pub(super) is_new: bool,
-    pub(super) reason: String,
+pub(crate) struct Change {
+    pub(crate) record: Name,
+    pub(crate) column: FieldRef,
+    pub(crate) is_new: bool,
+    pub(crate) reason: String,
 }
 
 /// Compiles a schema. What it returns can only be used if there are no changes.
-pub(super) struct Compiler<'a> {
+pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
-    pub(super) changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
 }
 
 impl<'a> Compiler<'a> {
-    pub(super) fn new(schema: &'a AvroSchema) -> Compiler<'a> {
+    pub(crate) fn new(schema: &'a AvroSchema) -> Compiler<'a> {
         Compiler { schema, changes: Vec::new() }
     }
 
-    /// Returns how a column is written as a type.
-    pub(super) fn compile(&mut self, id: TypeId, column: &DataType) -> Result<Write, Misfit> {
+    /// Returns how a column is written as a type. `all` is the [`merged`] type of all values at its place.
+    pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<Write, Misfit> {
         use DataType::*;
         let (schema, column) = (self.schema, flat(column));
         let known = schema.get(id);
@@ -101,7 +112,8 @@ impl<'a> Compiler<'a> {
         let is_text = matches!(column, Utf8 | LargeUtf8 | Utf8View);
         let is_binary = matches!(column, Binary | LargeBinary | BinaryView | FixedSizeBinary(_));
         Ok(match (&known.kind, logical, &column) {
-            (Kind::Union(all), ..) => return self.union(id, all, &column)?.ok_or_else(misfit),
+            (.., Union(kinds, _)) => self.kinds(id, kinds, all)?,
+            (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
             (Kind::Null, _, Null) => Write::Null,
             (Kind::Boolean, _, Boolean) => Write::Boolean,
             (_, Some(Logical::Date), Date32) => scaled(1, 1),
@@ -123,32 +135,69 @@ impl<'a> Compiler<'a> {
             (Kind::Int | Kind::Long, _, _) if column.is_integer() || is_number && logical.is_none() => scaled(1, 1),
             (Kind::Float, ..) if is_number => Write::Float,
             (Kind::Double, ..) if is_number => Write::Double,
-            (Kind::String, ..) if is_text || is_binary => Write::String(is_binary),
+            (Kind::String, _, FixedSizeBinary(16)) if known.logical() == Some("uuid") => {
+                Write::Text(column.clone(), Box::new(Write::String(false)))
+            }
+            (Kind::String, ..) if is_text || is_binary && *all != Utf8 => Write::String(is_binary),
             (Kind::Bytes, ..) if is_text || is_binary => Write::Bytes,
             (Kind::Fixed(fixed), ..) if is_binary => Write::Fixed(fixed.size),
             (Kind::Enum(of_symbols), ..) if is_text => Write::Enum(of_symbols.symbols.clone()),
-            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields)?,
+            (Kind::Record(record), _, Struct(fields)) => self.record(record, fields, all)?,
             (Kind::Array(items), ..) => {
-                Write::Array(Box::new(self.inner(*items, item_of(&column).ok_or_else(misfit)?.data_type())?))
+                let item = item_of(&column).ok_or_else(misfit)?.data_type();
+                Write::Array(Box::new(self.inner(*items, item, &merged_part(all, None, item))?))
             }
             (Kind::Map(values), ..) => {
-                let is_key = |key: &DataType| key.is_integer() || matches!(key, Utf8 | LargeUtf8 | Utf8View);
-                let (_, value) = pair_of(&column).filter(|(key, _)| is_key(&flat(key))).ok_or_else(misfit)?;
-                Write::Map(Box::new(self.inner(*values, value)?))
+                let (entries, kinds) = Entries::of(&column).ok_or_else(misfit)?;
+                let writes = kinds.iter().map(|kind| self.inner(*values, kind, &merged(kind)));
+                Write::Map(entries, writes.collect::<Result<_, _>>()?)
             }
             _ => return Err(misfit()),
         })
     }
 
-    /// Compiles a type within another. Lists that are all empty have items of the type null, which fit any type.
-    fn inner(&mut self, id: TypeId, column: &DataType) -> Result<Write, Misfit> {
-        match self.compile(id, column) {
+    /// Compiles a type within another. Lists that are all empty have items of the type null, which fit any type. Among values
+    /// of several kinds, one that has no type of its own in the schema becomes text.
+    fn inner(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<Write, Misfit> {
+        match self.compile(id, column, all) {
             Err(_) if column.is_null() => Ok(Write::Union(None, Vec::new())),
+            Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
+                Ok(Write::Text(flat(column), Box::new(self.compile(id, all, all).map_err(|_| misfit)?)))
+            }
             write => write,
         }
     }
 
-    fn union(&mut self, id: TypeId, all: &[TypeId], column: &DataType) -> Result<Option<Write>, Misfit> {
+    /// Compiles each kind of values in a column. The column fits if one of them does; the rows of the others fail.
+    fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<Write, Misfit> {
+        let (mut writes, mut fits, mut first) = (Vec::new(), false, None);
+        for (number, kind) in kinds.iter() {
+            let write = self.inner(id, kind.data_type(), all);
+            fits |= write.is_ok() && !kind.data_type().is_null();
+            writes.push((
+                number,
+                write.map_err(|misfit| {
+                    let (Misfit::Type(reason) | Misfit::Field(reason)) = &misfit;
+                    let reason = reason.clone();
+                    first.get_or_insert(misfit);
+                    reason
+                }),
+            ));
+        }
+        match first.filter(|_| !fits) {
+            // Integers beside floats are of several kinds too.
+            Some(_) if *all == DataType::Float64 => self.kinds(id, kinds, &DataType::Utf8),
+            misfit => misfit.map_or(Ok(Write::Kinds(writes)), Err),
+        }
+    }
+
+    fn union(
+        &mut self,
+        id: TypeId,
+        all: &[TypeId],
+        column: &DataType,
+        whole: &DataType,
+    ) -> Result<Option<Write>, Misfit> {
         let schema = self.schema;
         let null = all.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null)).map(|index| index as i64);
         if column.is_null() {
@@ -162,15 +211,17 @@ impl<'a> Compiler<'a> {
             };
             let found: Option<Vec<usize>> = fields.iter().map(|field| named(field.name())).collect();
             if let Some(found) = found.filter(|found| !found.is_empty()) {
-                let writes =
-                    found.into_iter().zip(fields).map(|(at, it)| Ok((at as i64, self.inner(all[at], it.data_type())?)));
+                let writes = found
+                    .into_iter()
+                    .zip(fields)
+                    .map(|(at, it)| Ok((at as i64, self.inner(all[at], it.data_type(), &merged(it.data_type()))?)));
                 return Ok(Some(Write::Branches(null, writes.collect::<Result<_, _>>()?)));
             }
         }
         let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
         for (index, branch) in (0..).zip(all) {
             let mut compiler = Compiler::new(schema);
-            match compiler.compile(*branch, column) {
+            match compiler.compile(*branch, column, whole) {
                 Ok(write) if compiler.changes.is_empty() => fitting.push((index, write)),
                 Ok(_) if nearest.as_ref().is_none_or(|it| compiler.changes.len() < it.len()) => {
                     nearest = Some(compiler.changes)
@@ -186,7 +237,7 @@ impl<'a> Compiler<'a> {
             Write::Double => u8::from(*column != DataType::Float64),
             Write::Float => u8::from(*column != DataType::Float32) * 2,
             Write::Decimal { .. } | Write::String(true) => 4,
-            Write::Bytes => 1,
+            Write::Bytes | Write::Text(..) | Write::Map(..) => 1,
             _ => 0,
         });
         match (fitting.is_empty(), nearest, lacking) {
@@ -197,15 +248,18 @@ impl<'a> Compiler<'a> {
         Ok(Some(Write::Union(null, fitting)))
     }
 
-    fn record(&mut self, record: &Record, columns: &Fields) -> Result<Write, Misfit> {
+    fn record(&mut self, record: &Record, columns: &Fields, all: &DataType) -> Result<Write, Misfit> {
         let (schema, name) = (self.schema, &record.named.name);
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
-        let mut fields = Vec::new();
+        let (mut fields, whole) =
+            (Vec::new(), |it: &FieldRef| retyped(it, merged_part(all, Some(it.name()), it.data_type())));
         for field in &record.fields {
+            let default = || {
+                let (value, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
+                put_default(schema, field.schema, value, &mut bytes, &mut { MAX_DEFAULT }).map(|()| bytes)
+            };
             let Some(index) = by_name.remove(&field.name) else {
-                let mut bytes = Vec::new();
-                let default = field.default.as_ref().unwrap_or(&Value::Null);
-                put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT }).map_err(|problem| {
+                let bytes = default().map_err(|problem| {
                     let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
                     Misfit::Field(format!(
                         "field {:?} of {name} has no column and {problem}: add the column",
@@ -215,19 +269,25 @@ impl<'a> Compiler<'a> {
                 fields.push(Err(bytes));
                 continue;
             };
-            let column = &columns[index];
-            match self.inner(field.schema, column.data_type()) {
-                Ok(write) => fields.push(Ok((field.name.clone(), index, write))),
+            let (column, changes) = (&columns[index], self.changes.len());
+            let mut write = self.inner(field.schema, column.data_type(), whole(column).data_type());
+            let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
+            if is_empty(column) && is_optional && (write.is_err() || self.changes.len() > changes) {
+                self.changes.truncate(changes);
+                write = self.inner(field.schema, &DataType::Null, &DataType::Null);
+            }
+            match write {
+                Ok(write) => fields.push(Ok((field.name.clone(), index, write.or_else(column, default)))),
                 Err(Misfit::Type(problem)) => {
                     let reason = format!("field {:?} of {name}: {problem}", field.name);
-                    self.changes.push(Change { record: name.clone(), column: column.clone(), is_new: false, reason });
+                    self.changes.push(Change { record: name.clone(), column: whole(column), is_new: false, reason });
                 }
                 Err(misfit) => return Err(misfit),
             }
         }
         for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
             let reason = format!("record {name} has no field {:?}", column.name());
-            self.changes.push(Change { record: name.clone(), column: column.clone(), is_new: true, reason });
+            self.changes.push(Change { record: name.clone(), column: whole(column), is_new: true, reason });
         }
         Ok(Write::Record(fields))
     }
@@ -235,15 +295,31 @@ impl<'a> Compiler<'a> {
 
 /// What a value is written from.
 #[derive(Clone, Copy)]
-pub(super) enum Cell<'a> {
+pub(crate) enum Cell<'a> {
     Of(&'a ArrayRef),
     /// The columns of the frame, which are like the children of a struct.
     Row(&'a [ArrayRef]),
 }
 
 impl Write {
+    /// Adds what a field gets instead of a value that is missing: its default if a dict lacks it, and NaN if pandas had that.
+    fn or_else(mut self, column: &FieldRef, default: impl Fn() -> Result<Vec<u8>, String>) -> Write {
+        let or_else = |bytes: Vec<u8>, write| Write::OrElse(bytes, Box::new(write));
+        match (&mut self, column.data_type()) {
+            (Write::Float, _) if has_nan_as_null(column) => return or_else(f32::NAN.to_le_bytes().into(), self),
+            (Write::Double, _) if has_nan_as_null(column) => return or_else(f64::NAN.to_le_bytes().into(), self),
+            (Write::Kinds(writes), DataType::Union(kinds, _)) => {
+                for ((_, write), _) in writes.iter_mut().zip(kinds.iter()).filter(|(_, (_, it))| it.name() == ABSENT) {
+                    *write = default().map(|bytes| or_else(bytes, Write::Null)).map_err(|_| NOT_NULL.to_owned());
+                }
+            }
+            _ => {}
+        }
+        self
+    }
+
     /// Writes a cell of a column that was cast to its widest type.
-    pub(super) fn cell(&self, cell: Cell<'_>, row: usize, out: &mut Vec<u8>) -> Written {
+    pub(crate) fn cell(&self, cell: Cell<'_>, row: usize, out: &mut Vec<u8>) -> Written {
         let children = || match cell {
             Cell::Of(column) => column.as_struct().columns(),
             Cell::Row(columns) => columns,
@@ -251,6 +327,17 @@ impl Write {
         let mut put_null = |null: &Option<i64>| null.map(|null| long(out, null)).ok_or_else(|| NOT_NULL.to_owned());
         match (self, cell) {
             (Write::Null, _) => Ok(()),
+            (Write::Kinds(writes), Cell::Of(column)) => {
+                let (id, (child, row)) = child_of(column, row);
+                let (_, write) = writes.iter().find(|(own, _)| *own == id).ok_or(OTHER_KIND)?;
+                write.as_ref().map_err(Clone::clone)?.cell(Cell::Of(child), row, out)
+            }
+            (Write::Text(own, write), Cell::Of(column)) => write.cell(Cell::Of(&as_text((column, row), own)?), 0, out),
+            (Write::OrElse(bytes, _), Cell::Of(column)) if is_null(column, row) => {
+                out.extend_from_slice(bytes);
+                Ok(())
+            }
+            (Write::OrElse(_, write), _) => write.cell(cell, row, out),
             (Write::Union(null, _) | Write::Branches(null, _), Cell::Of(column)) if is_null(column, row) => {
                 put_null(null)
             }
@@ -263,7 +350,7 @@ impl Write {
                     first.get_or_insert(problem);
                     out.truncate(start);
                 }
-                Err(first.unwrap_or_default())
+                Err(first.unwrap_or_else(|| OTHER_KIND.to_owned()))
             }
             (Write::Branches(null, branches), _) => {
                 let mut set = branches.iter().zip(children()).filter(|(_, child)| !is_null(child, row));
@@ -326,114 +413,44 @@ impl Write {
                 put_decimal(&decimal(column, row, *precision, *scale)?.to_be_bytes(), *size, out)?;
             }
             Write::Array(write) => {
-                let items = column.as_list::<i64>().value(row);
-                if !items.is_empty() {
-                    long(out, items.len() as i64);
-                    (0..items.len()).try_for_each(|index| write.cell(Cell::Of(&items), index, out))?;
+                let (items, ends) = (column.as_list::<i64>().values(), &column.as_list::<i64>().value_offsets()[row..]);
+                if ends[1] > ends[0] {
+                    long(out, ends[1] - ends[0]);
                 }
+                (ends[0]..ends[1]).try_for_each(|index| write.cell(Cell::Of(items), index as usize, out))?;
                 out.push(0);
             }
-            Write::Map(write) => {
-                let entries = column.as_map().value(row);
-                let (keys, values) = (entries.column(0), entries.column(1));
-                if !keys.is_empty() {
-                    long(out, keys.len() as i64);
+            Write::Map(entries, writes) => {
+                let entries = entries.get((column, row))?;
+                if !entries.is_empty() {
+                    long(out, entries.len() as i64);
                 }
-                for index in 0..keys.len() {
-                    match keys.data_type().is_integer() {
-                        true => run(out, integer(keys, index)?.to_string().as_bytes()),
-                        false => run(out, bytes(keys, index)),
+                for ((keys, key), kind, (values, value)) in entries {
+                    match keys.data_type() {
+                        DataType::Int64 | DataType::UInt64 if !is_null(keys, key) => {
+                            run(out, integer(keys, key)?.to_string().as_bytes());
+                        }
+                        DataType::LargeUtf8 if !is_null(keys, key) => run(out, bytes(keys, key)),
+                        _ => return Err("the key of a map is neither a text nor an integer".to_owned()),
                     }
-                    write.cell(Cell::Of(values), index, out)?;
+                    writes[kind].cell(Cell::Of(values), value, out)?;
                 }
                 out.push(0);
             }
             Write::Null | Write::Union(..) | Write::Branches(..) | Write::Record(_) => {}
+            Write::Kinds(_) | Write::Text(..) | Write::OrElse(..) => {}
         }
         Ok(())
     }
 }
 
-const NOT_NULL: &str = "a cell is null, and its field cannot be";
-
-fn long(out: &mut Vec<u8>, number: i64) {
+pub(crate) fn long(out: &mut Vec<u8>, number: i64) {
     put_varint(out, zigzag(number));
 }
 
-fn run(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
     long(out, bytes.len() as i64);
     out.extend_from_slice(bytes);
-}
-
-/// Writes the default of a field. `left` is the number of values that it may still have.
-fn put_default(schema: &AvroSchema, id: TypeId, default: &Value, out: &mut Vec<u8>, left: &mut usize) -> Written {
-    *left = left.checked_sub(1).ok_or("its default is too large")?;
-    let wrong = || format!("the default {default} cannot be written");
-    match (schema.kind(id), default) {
-        (Kind::Union(branches), default) => {
-            for (index, branch) in branches.iter().enumerate() {
-                let mut own = Vec::new();
-                if put_default(schema, *branch, default, &mut own, left).is_ok() {
-                    long(out, index as i64);
-                    out.extend(own);
-                    return Ok(());
-                }
-            }
-            return Err(format!("the default {default} is of no branch"));
-        }
-        (Kind::Null, Value::Null) => {}
-        (Kind::Boolean, Value::Bool(is_true)) => out.push(u8::from(*is_true)),
-        (Kind::Int | Kind::Long, Value::Number(number)) if number.is_i64() => {
-            long(out, number.as_i64().unwrap_or_default())
-        }
-        (Kind::Float, Value::Number(number)) => {
-            out.extend((number.as_f64().unwrap_or_default() as f32).to_le_bytes());
-        }
-        (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
-        (Kind::String, Value::String(text)) => {
-            long(out, text.len() as i64);
-            out.extend(text.as_bytes());
-        }
-        (Kind::Enum(of_symbols), Value::String(text)) => {
-            let index =
-                of_symbols.symbols.iter().position(|symbol| symbol == text).ok_or("its default is no symbol")?;
-            long(out, index as i64);
-        }
-        (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| wrong())?.to_le_bytes()),
-        (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| wrong())?.to_le_bytes()),
-        (kind @ (Kind::Bytes | Kind::Fixed(_)), Value::String(text)) => {
-            // Each character is one byte.
-            let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().map_err(|_| wrong())?;
-            match kind {
-                Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(wrong()),
-                Kind::Fixed(_) => out.extend(bytes),
-                _ => run(out, &bytes),
-            }
-        }
-        (Kind::Array(kind), Value::Array(items)) => {
-            for item in items {
-                long(out, 1);
-                put_default(schema, *kind, item, out, left)?;
-            }
-            out.push(0);
-        }
-        (Kind::Map(kind), Value::Object(items)) => {
-            for (key, item) in items {
-                long(out, 1);
-                run(out, key.as_bytes());
-                put_default(schema, *kind, item, out, left)?;
-            }
-            out.push(0);
-        }
-        (Kind::Record(record), Value::Object(values)) => {
-            for field in &record.fields {
-                let value = values.get(&field.name).or(field.default.as_ref());
-                put_default(schema, field.schema, value.ok_or("its default lacks a field")?, out, left)?;
-            }
-        }
-        _ => return Err(wrong()),
-    }
-    Ok(())
 }
 
 /// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.

@@ -12,15 +12,15 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use strandline_registry::json::{JsonSchema, Node};
 
-use super::debezium::{NO_CHANGE, OPERATION, UPDATE};
-use super::decoded::Decoded;
-use super::logical::Logical;
-use super::texts::{decimal, hex, text};
-use super::types::{MAX_DIGITS, field, list, map};
-use crate::json::raw::{self, Member};
+use crate::debezium::{NO_CHANGE, OPERATION, UPDATE};
+use crate::decoded::Decoded;
+use crate::logical::Logical;
+use crate::texts::{decimal, hex, text};
+use strandline_columns::types::{MAX_DIGITS, field, list, map};
+use strandline_json::raw::{self, Member};
 
 /// The parts of a change that have its content if there is no row: MongoDB's updates, and messages of PostgreSQL's log.
-pub(super) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
+pub(crate) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
 /// The other fields of a change without the fields `before` and `after`.
 const ENVELOPE: [&str; 6] = [OPERATION, "source", "transaction", "ts_ms", "ts_us", "ts_ns"];
 const FLATTENED: &str =
@@ -31,7 +31,7 @@ const MAX_TYPES: usize = 100_000;
 
 /// A type of Kafka Connect.
 #[derive(Debug, Clone, Default)]
-pub(super) enum Connect {
+pub(crate) enum Connect {
     /// The values show their type.
     #[default]
     Unknown,
@@ -63,7 +63,7 @@ impl Connect {
     }
 
     /// Returns the type of the rows in a schema of `JsonSchemaConverter`.
-    pub(super) fn of_json_schema(schema: &JsonSchema) -> Connect {
+    pub(crate) fn of_json_schema(schema: &JsonSchema) -> Connect {
         Connect::of_node(schema, schema.root(), 0, &mut { MAX_TYPES }).row()
     }
 
@@ -143,11 +143,11 @@ impl Connect {
     }
 
     /// Returns the columns of the fields whose types are known.
-    pub(super) fn columns(&self) -> Fields {
+    pub(crate) fn columns(&self) -> Fields {
         let Connect::Struct(fields) = self else { return Fields::empty() };
         let mut names = std::collections::HashSet::new();
         let fields = fields.iter().filter(|(name, _)| names.insert(name));
-        fields.filter_map(|(name, kind)| Some(field(&crate::json::column_name(name), kind.column()?))).collect()
+        fields.filter_map(|(name, kind)| Some(field(&strandline_columns::column_name(name), kind.column()?))).collect()
     }
 
     fn column(&self) -> Option<DataType> {
@@ -231,24 +231,24 @@ fn integer(value: &[u8]) -> Option<i64> {
 
 /// Flattens changes.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(crate) struct Changes {
     /// The names of the columns for the operation and the time, if they are wanted.
     own: [Option<String>; 2],
     /// The last schema beside a payload, and the type of its rows.
     schema: Vec<u8>,
-    pub(super) row: Arc<Connect>,
+    pub(crate) row: Arc<Connect>,
     /// The columns of that type, and whether the last change had a schema beside its payload.
     columns: Fields,
     had_schema: bool,
 }
 
 impl Changes {
-    pub(super) fn new(own: [Option<String>; 2]) -> Changes {
+    pub(crate) fn new(own: [Option<String>; 2]) -> Changes {
         Changes { own, ..Changes::default() }
     }
 
     /// Returns the columns that the schema beside the payload of the last change declares.
-    pub(super) fn declared(&self) -> Option<&Fields> {
+    pub(crate) fn declared(&self) -> Option<&Fields> {
         self.had_schema.then_some(&self.columns)
     }
 
@@ -257,8 +257,8 @@ impl Changes {
     ///
     /// # Errors
     /// It is something else than a change.
-    pub(super) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
-        let json = crate::json::data(json).trim_ascii();
+    pub(crate) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
+        let json = strandline_columns::data(json).trim_ascii();
         self.had_schema = false;
         if json == b"null" {
             return Ok(None);

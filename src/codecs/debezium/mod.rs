@@ -9,31 +9,33 @@
 //! If the table itself has a column with one of these names, the additional one is called `debezium.op`. Changes in JSON,
 //! and those of MongoDB, whose rows are texts with JSON, are read by [`connect`](super::connect).
 
+pub(crate) mod connect;
+
 use arrow_schema::{DataType, Fields, TimeUnit};
 use strandline_registry::Parsed;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, Value as Wire};
 use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema};
 
-use super::avro_plan::{self, Targets};
-use super::avro_types::branches;
-use super::budget::OVERFLOW;
-use super::cells::{Cells, Store};
-use super::decoded::Decoded;
-use super::logical::Logical;
-use super::types::{joined_fields, marked, range_of};
-use super::{avro, protobuf, protobuf_plan};
+use crate::avro::plan::Targets;
+use crate::avro::types::branches;
+use crate::budget::OVERFLOW;
+use crate::cells::{Cells, Store};
+use crate::decoded::Decoded;
+use crate::logical::Logical;
+use crate::{avro, protobuf};
+use strandline_columns::types::{joined_fields, marked, range_of};
 
-pub(super) const OPERATION: &str = "op";
+pub(crate) const OPERATION: &str = "op";
 /// The operation whose row before the change is outdated, even if the change lacks the row after it.
-pub(super) const UPDATE: &[u8] = b"u";
+pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
-pub(super) const NO_CHANGE: &str = "it is no change of Debezium: it has no fields before, after and op";
+pub(crate) const NO_CHANGE: &str = "it is no change of Debezium: it has no fields before, after and op";
 /// The key in a column's metadata that makes it an additional one; its value says which.
 const OWN: &str = "debezium";
 
 /// Returns the columns of the row in the fields of a change; `None` if they have no row with fields.
-pub(super) fn row_columns(change: &Fields) -> Option<Fields> {
+pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {
     change.iter().find(|field| field.name() == OPERATION)?;
     let rows = ["after", "before"].into_iter().filter_map(|name| {
         match change.iter().find(|field| field.name() == name)?.data_type() {
@@ -45,7 +47,7 @@ pub(super) fn row_columns(change: &Fields) -> Option<Fields> {
 }
 
 /// Returns the columns of a row with the additional ones.
-pub(super) fn with_own(row: &Fields) -> Fields {
+pub(crate) fn with_own(row: &Fields) -> Fields {
     let time = DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
     let own = [(OPERATION, DataType::Utf8), (TIME, time)].map(|(role, kind)| {
         let mut name = role.to_owned();
@@ -58,26 +60,26 @@ pub(super) fn with_own(row: &Fields) -> Fields {
 }
 
 /// How a change becomes columns.
-pub(super) enum Plan {
+pub(crate) enum Plan {
     Avro { record: TypeId, steps: Vec<Step>, before: Option<Row>, after: Option<Row>, own: Own },
-    Protobuf { numbers: Numbers, row: protobuf_plan::Plan, own: Own },
+    Protobuf { numbers: Numbers, row: protobuf::plan::Plan, own: Own },
 }
 
 /// The indexes of the additional columns.
 #[derive(Clone, Copy)]
-pub(super) struct Own {
+pub(crate) struct Own {
     operation: Option<usize>,
     time: Option<usize>,
 }
 
 impl Own {
-    pub(super) fn of(columns: &Fields) -> Own {
+    pub(crate) fn of(columns: &Fields) -> Own {
         let find = |role: &str| columns.iter().position(|it| it.metadata().get(OWN).is_some_and(|own| own == role));
         Own { operation: find(OPERATION), time: find(TIME) }
     }
 
     /// Returns the names of the columns for the operation and the time.
-    pub(super) fn names(self, columns: &Fields) -> [Option<String>; 2] {
+    pub(crate) fn names(self, columns: &Fields) -> [Option<String>; 2] {
         [self.operation, self.time].map(|index| Some(columns.get(index?)?.name().clone()))
     }
 
@@ -111,7 +113,7 @@ impl Own {
 }
 
 /// A field of an Avro record of a change.
-pub(super) enum Step {
+pub(crate) enum Step {
     Before(TypeId),
     After(TypeId),
     Operation(TypeId),
@@ -120,13 +122,13 @@ pub(super) enum Step {
 }
 
 /// How a row becomes columns: its record, and the fields of that.
-pub(super) struct Row {
+pub(crate) struct Row {
     record: TypeId,
-    fields: avro_plan::Fields,
+    fields: avro::plan::Fields,
 }
 
 /// The numbers of the fields of a change in Protobuf.
-pub(super) struct Numbers {
+pub(crate) struct Numbers {
     before: u32,
     after: u32,
     operation: u32,
@@ -136,7 +138,7 @@ pub(super) struct Numbers {
 
 impl Plan {
     /// Compiles an Avro schema.
-    pub(super) fn avro(
+    pub(crate) fn avro(
         schema: &AvroSchema,
         columns: &Fields,
         cells: &mut [Cells],
@@ -149,7 +151,7 @@ impl Plan {
             match branches(schema, id).collect::<Vec<_>>()[..] {
                 [] => Ok(None),
                 [record] => {
-                    Ok(Some(Row { record, fields: avro_plan::record(schema, record, &targets, cells, lacks)? }))
+                    Ok(Some(Row { record, fields: avro::plan::record(schema, record, &targets, cells, lacks)? }))
                 }
                 _ => Err("its rows have several types"),
             }
@@ -178,7 +180,7 @@ impl Plan {
     }
 
     /// Compiles a Protobuf message.
-    pub(super) fn protobuf(
+    pub(crate) fn protobuf(
         schema: &ProtoSchema,
         name: &str,
         message: &Message,
@@ -214,12 +216,12 @@ impl Plan {
         let source = source.map_or(0, |(number, _)| number);
         let before = find(message, "before").map_or(0, |(number, _)| number);
         let own = Own::of(columns);
-        let row = protobuf_plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, lacks)?;
+        let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, lacks)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
     }
 
     /// Reads a change into the next row of the columns. Returns by how many bytes it has grown them.
-    pub(super) fn read(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+    pub(crate) fn read(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         let grown = match (self, schema) {
             (Plan::Avro { record, steps, before, after, own }, Parsed::Avro(schema)) => {
                 let (mut operation, mut time, mut input) = (None, None, avro::Input::new(schema, data));

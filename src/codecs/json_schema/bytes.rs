@@ -7,22 +7,22 @@ use std::collections::HashSet;
 
 use arrow_schema::{DataType, FieldRef, Fields};
 
-use super::budget::OVERFLOW;
-use super::decoded::Decoded;
-use super::types::Path;
-use super::write_cells::pair_of;
-use crate::json::raw;
+use crate::budget::OVERFLOW;
+use crate::decoded::Decoded;
+use strandline_columns::types::Path;
+use strandline_columns::types::pair_of;
+use strandline_json::raw;
 
 /// The columns with bytes in them, each with its index.
-pub(super) struct ByteColumns(Vec<(usize, FieldRef)>);
+pub(crate) struct ByteColumns(Vec<(usize, FieldRef)>);
 
 impl ByteColumns {
-    pub(super) fn of(columns: &Fields) -> ByteColumns {
+    pub(crate) fn of(columns: &Fields) -> ByteColumns {
         let all = columns.iter().cloned().enumerate();
         ByteColumns(all.filter(|(_, column)| has_other_bytes(column.data_type(), &DataType::Null)).collect())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -30,12 +30,13 @@ impl ByteColumns {
     ///
     /// # Errors
     /// [`OVERFLOW`] if it has text in columns of bytes, which are added to `overflows`.
-    pub(super) fn check(&self, object: &[u8], own: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
+    pub(crate) fn check(&self, object: &[u8], own: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
         let (mut members, mut found) = (None, Vec::new());
         for (index, column) in &self.0 {
             let own = own.find(column.name()).map_or(&DataType::Null, |(_, own)| own.data_type());
             if has_other_bytes(column.data_type(), own) {
-                let members = members.get_or_insert_with(|| raw::members(crate::json::data(object).trim_ascii()));
+                let members =
+                    members.get_or_insert_with(|| raw::members(strandline_columns::data(object).trim_ascii()));
                 for (_, value) in members.iter().flatten().filter(|(name, _)| name == column.name()) {
                     find_text(value, column.data_type(), own, &mut vec![*index], &mut found);
                 }

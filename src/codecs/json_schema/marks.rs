@@ -8,18 +8,19 @@ use std::collections::{HashMap, HashSet};
 use arrow_schema::{DataType, Field, FieldRef, Fields};
 use strandline_registry::json::JsonSchema;
 
-use super::decoded::VALUE;
-use super::json::{described, is_single, is_untyped};
-use super::types::marked;
-use super::write_cells::pair_of;
-use crate::json::{data, raw};
+use crate::decoded::VALUE;
+use crate::json_schema::{described, is_single, is_untyped};
+use strandline_columns::data;
+use strandline_columns::types::marked;
+use strandline_columns::types::pair_of;
+use strandline_json::raw;
 
 /// The key of a mark in the metadata of a column.
 const KEY: &str = "strandline.json";
 
 /// What a column has. With any mark, its text is JSON if it is valid as JSON and the schema has several types there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mark {
+pub(crate) enum Mark {
     /// A property, or the values of a schema that is not one of objects.
     Text,
     /// The values that are no objects.
@@ -41,14 +42,14 @@ impl Mark {
     }
 
     /// Returns the mark of a column.
-    pub(super) fn of(column: &Field) -> Option<Mark> {
+    pub(crate) fn of(column: &Field) -> Option<Mark> {
         let name = column.metadata().get(KEY)?;
         [Mark::Text, Mark::Whole, Mark::Mixed, Mark::Untyped].into_iter().find(|mark| mark.name() == name)
     }
 }
 
 /// Returns a warning if a column has the text of values whose types are lost.
-pub(crate) fn warning(column: &Field) -> Option<String> {
+pub fn warning(column: &Field) -> Option<String> {
     (Mark::of(column) == Some(Mark::Untyped)).then(|| {
         format!(
             "column {:?} has values of several types as text, because the schema of its scan has no type for them. They \
@@ -59,22 +60,22 @@ pub(crate) fn warning(column: &Field) -> Option<String> {
 }
 
 /// Returns metadata with only the mark of a column.
-pub(crate) fn metadata(column: &Field) -> HashMap<String, String> {
+pub fn metadata(column: &Field) -> HashMap<String, String> {
     Mark::of(column).map(|mark| (KEY.to_owned(), mark.name().to_owned())).into_iter().collect()
 }
 
 /// What a sample has, under schemas whose properties are the columns.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(crate) struct Marks {
     has_whole: bool,
     has_property: bool,
     /// The columns for [`Mark::Untyped`].
-    pub(super) untyped: HashSet<String>,
+    pub(crate) untyped: HashSet<String>,
 }
 
 impl Marks {
     /// Adds a value of the sample.
-    pub(super) fn see(&mut self, value: &[u8]) {
+    pub(crate) fn see(&mut self, value: &[u8]) {
         let json = data(value).trim_ascii();
         if !json.starts_with(b"{") {
             self.has_whole |= json != b"null";
@@ -84,7 +85,7 @@ impl Marks {
     }
 
     /// Returns the columns of these schemas with their marks.
-    pub(super) fn put(&self, columns: &Fields, schemas: &[&JsonSchema]) -> Fields {
+    pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema]) -> Fields {
         let mut names = HashSet::new();
         for schema in schemas {
             match described(schema) {
@@ -114,7 +115,7 @@ impl Marks {
 }
 
 /// Returns the property `value` of an object, if all its others are null.
-pub(super) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
+pub(crate) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
     raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
 }
 

@@ -10,28 +10,34 @@
 //!
 //! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
 
+pub(crate) mod bytes;
+pub mod marks;
+mod scanned;
+pub(crate) mod values;
+pub mod write;
+
 use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
 use serde_json::{Map, Value};
 use strandline_registry::json::{JsonSchema, Node};
 
-use super::decoded::VALUE;
-use super::types::{
+use crate::decoded::VALUE;
+use strandline_columns::types::{
     Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
 };
-use crate::json::{column_name, settled};
+use strandline_columns::{column_name, settled};
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
-pub(super) const EXACT: &str = "strandline.type";
+pub(crate) const EXACT: &str = "strandline.type";
 
 /// The value of [`EXACT`] for an object that is a map.
 const MAP: &str = "map";
 /// In a [`described`] type, a column of text that has only strings. `Utf8` has any value there.
-pub(super) const STRING: DataType = DataType::LargeUtf8;
+pub(crate) const STRING: DataType = DataType::LargeUtf8;
 /// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
 const UNTYPED: &str = "strandline.untyped";
 
 /// Returns whether a field is the mark [`UNTYPED`].
-pub(super) fn is_untyped(field: &FieldRef) -> bool {
+pub(crate) fn is_untyped(field: &FieldRef) -> bool {
     field.metadata().contains_key(UNTYPED)
 }
 
@@ -53,7 +59,7 @@ fn exact_types() -> impl Iterator<Item = (String, DataType)> {
 }
 
 /// Returns the value of [`EXACT`] for a column; `None` if it needs none.
-pub(super) fn exact_name(kind: &DataType) -> Option<String> {
+pub(crate) fn exact_name(kind: &DataType) -> Option<String> {
     use DataType::*;
     let finer = |unit: &TimeUnit| if *unit == TimeUnit::Second { TimeUnit::Millisecond } else { *unit };
     let kind = match kind {
@@ -81,7 +87,7 @@ fn exact_type(name: &str) -> Option<DataType> {
 }
 
 /// Returns a type with only the types of JSON in it.
-pub(super) fn without_exact(kind: &DataType) -> DataType {
+pub(crate) fn without_exact(kind: &DataType) -> DataType {
     match kind {
         DataType::UInt64 => DataType::Int64,
         DataType::Decimal128(..) => DataType::Float64,
@@ -92,7 +98,7 @@ pub(super) fn without_exact(kind: &DataType) -> DataType {
 }
 
 /// Returns the columns of the values that a schema describes.
-pub(super) fn columns(schema: &JsonSchema) -> Fields {
+pub(crate) fn columns(schema: &JsonSchema) -> Fields {
     match column_type(schema) {
         kind if is_single(schema) => vec![field(VALUE, kind)].into(),
         DataType::Struct(fields) => fields,
@@ -101,7 +107,7 @@ pub(super) fn columns(schema: &JsonSchema) -> Fields {
 }
 
 /// Returns the type of a column for whole values.
-pub(super) fn column_type(schema: &JsonSchema) -> DataType {
+pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
     fn unmarked(kind: &DataType) -> DataType {
         match kind {
             DataType::Struct(fields) => {
@@ -116,12 +122,12 @@ pub(super) fn column_type(schema: &JsonSchema) -> DataType {
 }
 
 /// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
-pub(super) fn described(schema: &JsonSchema) -> DataType {
+pub(crate) fn described(schema: &JsonSchema) -> DataType {
     kind_of(schema, schema.root(), &mut Around::new())
 }
 
 /// Returns whether a part of a schema becomes a column of text with JSON.
-pub(super) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
+pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
     kind_of(schema, node, &mut Around::new()) == DataType::Utf8
 }
 
@@ -141,7 +147,7 @@ fn is_of_strings(object: &Map<String, Value>) -> bool {
 }
 
 /// Returns whether the values are no objects.
-pub(super) fn is_single(schema: &JsonSchema) -> bool {
+pub(crate) fn is_single(schema: &JsonSchema) -> bool {
     allows_other(schema, schema.root(), &mut 1000, 0)
 }
 
@@ -186,7 +192,7 @@ fn size(object: &Map<String, Value>) -> usize {
 }
 
 /// Returns the fields that schemas declare, with those that only the values have, at every depth.
-pub(super) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
+pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     fn merge(declared: &DataType, observed: &DataType) -> DataType {
         match (declared, observed) {
             (DataType::Struct(one), DataType::Struct(other)) => DataType::Struct(merge_fields(one, other, merge)),

@@ -16,19 +16,19 @@ use serde_json::Value;
 use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
-use super::decoded::VALUE;
-use super::json::{described, is_single, is_untyped};
-use super::json_marks::{Mark, only_value};
-use super::json_values::is_json;
-use super::types::{by_name, flat};
-use super::write_cells::item_of;
-use super::write_json::{MAX_PARTS, parts, types};
-use crate::encoders::JSON;
-use crate::json::raw;
+use crate::decoded::VALUE;
+use crate::json_schema::marks::{Mark, only_value};
+use crate::json_schema::write::{MAX_PARTS, parts, types};
+use crate::json_schema::{described, is_single, is_untyped};
+use strandline_columns::encoder::JSON;
+use strandline_columns::types::item_of;
+use strandline_columns::types::{by_name, flat};
+use strandline_json::raw;
+use strandline_json::raw::is_json;
 
 /// What a row becomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Top {
+pub enum Top {
     /// An object with a property for each column.
     Object,
     /// The value of the column that the caller has named.
@@ -46,7 +46,7 @@ pub(crate) enum Top {
 impl Top {
     /// Returns what the rows of a frame become under a schema. If it allows objects and other values, the mark of the
     /// column `value` decides. Without one, that column has whole values if the schema names other types and no such property.
-    pub(super) fn of(schema: &JsonSchema, columns: &[&Field]) -> Top {
+    pub(crate) fn of(schema: &JsonSchema, columns: &[&Field]) -> Top {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return Top::Object };
         let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::of(column), declares_value(schema));
         if is_single(schema) {
@@ -65,13 +65,13 @@ impl Top {
     }
 
     /// Returns whether the only column is written instead of an object.
-    pub(crate) fn is_alone(self) -> bool {
+    pub fn is_alone(self) -> bool {
         matches!(self, Top::Alone | Top::Single)
     }
 }
 
 /// Returns whether a schema has the property `value`.
-pub(super) fn declares_value(schema: &JsonSchema) -> bool {
+pub(crate) fn declares_value(schema: &JsonSchema) -> bool {
     parts(schema, schema.root()).iter().any(|part| part.value["properties"].get(VALUE).is_some())
 }
 
@@ -140,7 +140,7 @@ fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value
 }
 
 /// Changes rows as the module says.
-pub(super) struct Restorer<'a> {
+pub(crate) struct Restorer<'a> {
     root: Node<'a>,
     top: Top,
     texts: Option<Texts<'a>>,
@@ -149,11 +149,11 @@ pub(super) struct Restorer<'a> {
 }
 
 /// The check of values, and the place for the first warning.
-pub(super) type Context<'c, 'a> = (&'c mut Validator<'a>, &'c OnceLock<String>);
+pub(crate) type Context<'c, 'a> = (&'c mut Validator<'a>, &'c OnceLock<String>);
 
 impl<'a> Restorer<'a> {
     /// Creates it for these columns; `None` if no row needs it.
-    pub(super) fn new(schema: &'a JsonSchema, columns: &[&Field], top: Top) -> Option<Restorer<'a>> {
+    pub(crate) fn new(schema: &'a JsonSchema, columns: &[&Field], top: Top) -> Option<Restorer<'a>> {
         let row = match columns {
             [column] if top.is_alone() => (*column).clone(),
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
@@ -169,7 +169,7 @@ impl<'a> Restorer<'a> {
     ///
     /// # Errors
     /// It is not known what the row means.
-    pub(super) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
         let may_be_whole = matches!(self.top, Top::Either | Top::Mixed | Top::Unknown);
         let Some(mut members) = may_be_whole.then(|| raw::members(json)).flatten() else {
             put(self.texts.as_ref(), VALUE, json, context, out);

@@ -14,9 +14,10 @@ use arrow_schema::{DataType, Fields};
 use strandline_registry::json::JsonSchema;
 use strandline_registry::json::validate::Validator;
 
-use super::decoded::VALUE;
-use super::json::{STRING, described, is_untyped};
-use crate::json::{column_name, raw};
+use crate::decoded::VALUE;
+use crate::json_schema::{STRING, described, is_untyped};
+use strandline_columns::column_name;
+use strandline_json::raw::{self, is_json};
 
 /// What a schema has at one place.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ enum Expected {
 
 /// How the values of one schema are prepared.
 #[derive(Debug)]
-pub(super) struct Preparer {
+pub(crate) struct Preparer {
     root: Expected,
     /// The field that has the whole value; `None` if the fields of the value are the columns.
     alone: Option<&'static str>,
@@ -55,7 +56,7 @@ struct Needs<'a> {
 }
 
 impl Preparer {
-    pub(super) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
+    pub(crate) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
         let mut new =
             Preparer { root: Expected::Typed, alone, for_table: false, quotes: false, untyped: HashSet::new() };
         new.root = match (described(schema), alone) {
@@ -101,7 +102,7 @@ impl Preparer {
     }
 
     /// Makes it look only at the fields with these columns.
-    pub(super) fn select(&mut self, columns: &Fields) {
+    pub(crate) fn select(&mut self, columns: &Fields) {
         if let (Expected::Object(fields, _), None) = (&mut self.root, self.alone) {
             let names: HashSet<&String> = columns.iter().map(|column| column.name()).collect();
             fields.retain(|name, _| names.contains(name));
@@ -109,22 +110,22 @@ impl Preparer {
     }
 
     /// Makes it prepare values for an Iceberg table.
-    pub(super) fn set_for_table(&mut self) {
+    pub(crate) fn set_for_table(&mut self) {
         self.for_table = true;
     }
 
     /// Returns whether an object needs nothing if its columns of text have only strings.
-    pub(super) fn keeps_plain(&self) -> bool {
+    pub(crate) fn keeps_plain(&self) -> bool {
         !self.quotes && self.alone.is_none()
     }
 
     /// Returns whether the fields of an object are the columns.
-    pub(super) fn spreads(&self) -> bool {
+    pub(crate) fn spreads(&self) -> bool {
         self.alone.is_none()
     }
 
     /// Returns whether the struct with this name may have other values than objects.
-    pub(super) fn is_untyped(&self, name: &str) -> bool {
+    pub(crate) fn is_untyped(&self, name: &str) -> bool {
         self.untyped.contains(name)
     }
 
@@ -132,8 +133,8 @@ impl Preparer {
     ///
     /// # Errors
     /// The condition of the schema that the value breaks, if something else is in the place of a string.
-    pub(super) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
-        let json = crate::json::data(data).trim_ascii();
+    pub(crate) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
+        let json = strandline_columns::data(data).trim_ascii();
         let check = || Validator::new(schema).check(schema.root(), json);
         let (root, alone) = match self.alone {
             None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {
@@ -187,15 +188,6 @@ impl Preparer {
             }
             _ => {}
         }
-    }
-}
-
-/// Returns whether a text is a value of JSON, or one of the words that programs write for numbers.
-pub(super) fn is_json(text: &[u8]) -> bool {
-    match text.trim_ascii() {
-        b"true" | b"false" | b"null" | b"NaN" | b"Infinity" | b"-Infinity" => true,
-        [b'"' | b'{' | b'[' | b'-' | b'0'..=b'9', ..] => serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok(),
-        _ => false,
     }
 }
 

@@ -15,7 +15,7 @@
 //! one with the properties that it lacks.
 //!
 //! A property of the type null, which a column without values has made, gets the type of a later column in a new version.
-//! A column of text may have JSON, as a scan returns it: see [`super::write_json_scanned`].
+//! A column of text may have JSON, as a scan returns it: see [`crate::json_schema::scanned`].
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -30,65 +30,84 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
-use super::check_registers;
-use super::decoded::VALUE;
-use super::json::{self, EXACT, exact_name};
-use super::json_values::is_json;
-use super::types::flat;
-use super::write::record_name;
-use super::write_json_scanned::{Restorer, Top, declares_value};
-use crate::SendError;
-use crate::encoders::JSON;
-use crate::json::raw;
+use crate::Error;
+use crate::avro::recipe::record_name;
+use crate::check_registers;
+use crate::decoded::VALUE;
+use crate::given::{has_objects, has_union, is_empty, merged_field};
+use crate::json_schema;
+pub use crate::json_schema::scanned::Top;
+use crate::json_schema::scanned::{Restorer, declares_value};
+use crate::json_schema::{EXACT, exact_name};
+use strandline_columns::encoder::JSON;
+use strandline_columns::types::flat;
+use strandline_json::raw;
+use strandline_json::raw::is_json;
 
 /// How many parts of a schema are looked at for one value, by references and choices.
-pub(super) const MAX_PARTS: usize = 1000;
+pub(crate) const MAX_PARTS: usize = 1000;
 
 /// How rows become values with a JSON Schema.
 #[derive(Debug)]
-pub(crate) struct Framing {
+pub struct Framing {
     /// What is in front of each value.
-    pub(crate) prefix: Vec<u8>,
+    pub prefix: Vec<u8>,
     /// The schema, if rows must be checked or changed.
     pub(crate) checked: Option<Arc<Parsed>>,
-    pub(crate) top: Top,
+    /// What a row becomes.
+    pub top: Top,
 }
 
 /// Returns the framing with the id of a schema that these columns fit, which is registered if there is none.
 /// A single column that is no field of an object is given as `alone`.
 ///
 /// # Errors
-/// [`SendError::Registry`]; [`SendError::Invalid`] if no schema fits and none may be registered.
-pub(crate) async fn framing(
+/// [`Error::Registry`]; [`Error::Invalid`] if no schema fits and none may be registered.
+pub async fn framing(
     registry: &RegistryClient,
     topic: &str,
     columns: &[&Field],
     alone: bool,
-) -> Result<Framing, SendError> {
+) -> Result<Framing, Error> {
     let settings = registry.settings();
     let title = record_name(topic);
     let subject = settings.subjects.subject(topic, &title);
     let latest = registry.latest_version(&subject).await?;
     let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
     let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
-    let made = match columns {
+    let mut is_loose = false;
+    let described = columns.iter().map(|column| {
+        let own = described(column);
+        // The type of a column without values says nothing, and that of Python's objects is only what they have in common.
+        let is_vague = is_empty(column) || has_objects(column) && column.data_type().is_nested();
+        let misfits = |known: &JsonSchema| {
+            let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
+            property.is_some_and(|node| compare(known, node, &value_schema(&own), &mut Vec::new()) != Ok(true))
+        };
+        let is_any = is_vague && known.is_some_and(misfits);
+        is_loose |= is_any;
+        if is_any { any(&own) } else { own }
+    });
+    let described: Vec<Field> = described.collect();
+    let made = match &described[..] {
         [column] if top.is_alone() => value_schema(column),
         _ if top == Top::Either && !known.is_some_and(declares_value) => {
-            object(columns.iter().copied().filter(|column| column.name() != VALUE))
+            object(described.iter().filter(|column| column.name() != VALUE))
         }
-        _ => object(columns.iter().copied()),
+        _ => object(described.iter()),
     };
     let mut made = made.as_object().cloned().unwrap_or_default();
     made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     made.insert("title".to_owned(), title.into());
     let made = Value::Object(made);
-    let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(SendError::Invalid)?;
-    let invalid = |problem: String| SendError::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(Error::Invalid)?;
+    let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
     let done = |id: i32, reader: Arc<Parsed>| {
         let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
         put_prefix(&mut prefix, id, None);
         let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
-        let is_checked = matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
+        let is_checked = is_loose
+            || matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, false).is_empty();
         Framing { prefix, checked: is_checked.then_some(reader), top }
     };
@@ -115,12 +134,35 @@ pub(crate) async fn framing(
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 
-/// Returns whether the latest schema of a topic has the property `name`, and lacks `value.name`.
-pub(crate) async fn has_unprefixed(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, SendError> {
+/// Returns a column whose values may be anything.
+fn any(column: &Field) -> Field {
+    Field::new(column.name(), DataType::Utf8, true).with_metadata([("ARROW:extension:name", JSON)])
+}
+
+/// Returns a column with the type that its schema describes. Python's objects may be anything where their kinds conflict.
+fn described(column: &Field) -> Field {
+    fn marked(field: &Field) -> Field {
+        match field.data_type() {
+            DataType::Utf8 => any(field),
+            DataType::Struct(fields) => {
+                field.clone().with_data_type(DataType::Struct(fields.iter().map(|it| marked(it)).collect()))
+            }
+            DataType::List(item) => field.clone().with_data_type(DataType::List(marked(item).into())),
+            DataType::Map(entry, sorted) => field.clone().with_data_type(DataType::Map(marked(entry).into(), *sorted)),
+            _ => field.clone(),
+        }
+    }
+    if has_objects(column) && has_union(column.data_type()) { marked(&merged_field(column)) } else { column.clone() }
+}
+
+/// Returns whether the latest schema of a topic has this property.
+///
+/// # Errors
+/// The registry does not answer.
+pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, Error> {
     let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
     let Some(Parsed::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
-    let columns = json::columns(schema);
-    Ok(columns.find(name).is_some() && columns.find(&format!("value.{name}")).is_none())
+    Ok(json_schema::columns(schema).find(name).is_some())
 }
 
 /// A property that an object of the schema needs: that object, and the property's name and schema. Without a name, it is
@@ -152,7 +194,7 @@ fn is_nested(parts: &[Node<'_>]) -> bool {
 }
 
 /// Returns a part of a schema with those that its references and choices lead to.
-pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
+pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
     let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
     while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
         let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
@@ -170,7 +212,7 @@ fn inner<'a>(parts: &[Node<'a>], get: impl Fn(&'a Value) -> &'a Value) -> Option
 }
 
 /// Returns the types that a schema names; an integer is a number.
-pub(super) fn types(schema: &Value) -> impl Iterator<Item = &str> {
+pub(crate) fn types(schema: &Value) -> impl Iterator<Item = &str> {
     let names = schema["type"].as_array().into_iter().flatten().chain([&schema["type"]]).filter_map(Value::as_str);
     names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
 }
@@ -225,7 +267,7 @@ fn compare<'a>(
     let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
     if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
         let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
-        return Ok(is_text && json::is_json_text(schema, node));
+        return Ok(is_text && json_schema::is_json_text(schema, node));
     }
     if types(made).eq(["string"]) {
         check_strings(&parts, made)?;
@@ -271,7 +313,7 @@ fn compare<'a>(
 }
 
 /// Checks rows against a schema.
-pub(crate) struct Checker<'a> {
+pub struct Checker<'a> {
     schema: &'a JsonSchema,
     validator: Validator<'a>,
     restorer: Option<Restorer<'a>>,
@@ -279,7 +321,7 @@ pub(crate) struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     /// Creates it for these columns; `None` if their rows need no check.
-    pub(crate) fn new(framing: &'a Framing, columns: &[&Field]) -> Option<Checker<'a>> {
+    pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<Checker<'a>> {
         let Parsed::Json(schema) = framing.checked.as_deref()? else { return None };
         Some(Checker {
             schema,
@@ -293,12 +335,7 @@ impl<'a> Checker<'a> {
     ///
     /// # Errors
     /// The condition that it breaks.
-    pub(crate) fn check(
-        &mut self,
-        buffer: &mut Vec<u8>,
-        start: usize,
-        warning: &OnceLock<String>,
-    ) -> Result<(), String> {
+    pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), String> {
         let root = self.schema.root();
         if let Some(restorer) = &self.restorer {
             let json = buffer.split_off(start);
@@ -352,7 +389,7 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
     json!({"type": "object", "properties": properties, "additionalProperties": false})
 }
 
-/// Returns the schema of a column's values, as the encoders of [`crate::objects`] write them.
+/// Returns the schema of a column's values, as [`strandline_columns::encoder`] writes them.
 fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
     if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {

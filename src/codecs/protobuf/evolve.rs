@@ -10,19 +10,19 @@ use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
 
-use super::protobuf_types::special;
-use super::types::flat;
-use super::write_cells::{item_of, pair_of};
+use crate::protobuf::types::special;
+use strandline_columns::types::flat;
+use strandline_columns::types::{item_of, pair_of};
 
 /// The names and types of a frame's columns, or of a struct's fields.
-pub(super) type Columns<'a> = [(&'a str, &'a DataType)];
+pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 
-pub(super) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
+pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
     fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect()
 }
 
 /// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
-pub(super) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
+pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
     match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
         FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope),
         _ => None,
@@ -37,7 +37,7 @@ struct Added {
 
 /// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
 /// `history` has the earlier versions.
-pub(super) fn extended(
+pub(crate) fn extended(
     schema: &ProtoSchema,
     path: &[usize],
     columns: &Columns<'_>,

@@ -3,14 +3,14 @@
 use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
 
-use super::decoded::Decoded;
-use super::texts::{hex, number, text};
+use crate::decoded::Decoded;
+use crate::texts::{hex, number, text};
 
-pub(super) const WRONG: &str = "a field has another type than in its schema";
+pub(crate) const WRONG: &str = "a field has another type than in its schema";
 
 /// Returns the next field of a message; a group is returned as the bytes of its fields.
 #[inline]
-pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
+pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
     match reader.field()? {
         Some((number, Value::StartGroup)) => Ok(Some((number, Value::Bytes(reader.group()?)))),
         Some((_, Value::EndGroup)) => Err("a group ends that has not begun"),
@@ -20,7 +20,7 @@ pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a
 
 /// Returns the number of an integer or a boolean. Protobuf takes the lower half of a number that is too large.
 #[inline]
-pub(super) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
+pub(crate) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
     Some(match (kind, value) {
         (Scalar::Int32, Value::Varint(number)) => (number as i32).into(),
         (Scalar::Int64, Value::Varint(number)) | (Scalar::Sfixed64, Value::Fixed64(number)) => (number as i64).into(),
@@ -36,7 +36,7 @@ pub(super) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
 }
 
 /// Writes a scalar as JSON. At depth 0, texts have no quotes.
-pub(super) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
+pub(crate) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
     match (kind, integer(kind, value), value) {
         (Scalar::Bool, Some(number), _) => out.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
         (_, Some(number), _) => out.extend_from_slice(number.to_string().as_bytes()),

@@ -14,22 +14,15 @@
 
 use std::collections::HashSet;
 
-use strandline_protocol::ErrorCode;
 use strandline_registry::Parsed;
 use strandline_registry::client::RegistryClient;
-use strandline_registry::framing::{self, SchemaKey};
+use strandline_registry::framing::SchemaKey;
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Message, ProtoSchema};
 
-use super::catalog::Form;
-use super::write_protobuf_schema::{Columns, message_of};
-use crate::scan::{Scan, ScanOptions};
-use crate::source::{PartitionRange, SharedSource};
-use crate::{ScanError, SendError};
-
-/// How many records at the end of a partition are looked at, and in how many partitions with records.
-const NEWEST: i64 = 20;
-const PARTITIONS: usize = 8;
+use crate::Error;
+use crate::protobuf::evolve::{Columns, message_of};
+use crate::protobuf::write::Newest;
 
 /// A message of the file.
 struct Candidate<'a> {
@@ -45,12 +38,12 @@ struct Candidate<'a> {
 ///
 /// # Errors
 /// The choice is ambiguous, or the cluster or the registry does not answer.
-pub(super) async fn choose(
+pub(crate) async fn choose<E: From<Error>>(
     schema: &ProtoSchema,
     columns: &Columns<'_>,
     fits: impl Fn(&[usize]) -> bool,
-    (registry, subject, source): (&RegistryClient, &str, &SharedSource),
-) -> Result<Vec<usize>, SendError> {
+    (registry, subject, newest): (&RegistryClient, &str, Newest<'_, E>),
+) -> Result<Vec<usize>, E> {
     let all = candidates(schema, fits);
     let with = |wanted: &dyn Fn(&Candidate<'_>) -> bool| all.iter().filter(|it| wanted(it)).collect::<Vec<_>>();
     let fitting = with(&|it| it.fits);
@@ -59,7 +52,7 @@ pub(super) async fn choose(
         (_, [only]) if !only.is_part => return Ok(only.path.clone()),
         _ => {}
     }
-    let used = newest_messages(registry, subject, source).await?;
+    let used = names_of(registry, subject, newest.await?).await?;
     let lines = [
         with(&|it| it.fits && used.contains(&it.name)),
         with(&|it| it.fits && !it.is_part),
@@ -80,11 +73,12 @@ pub(super) async fn choose(
         [only] => Ok(only.path.clone()),
         ref several => {
             let names: Vec<&str> = several.iter().take(10).map(|it| it.name.as_str()).collect();
-            Err(SendError::Invalid(format!(
+            Err(Error::Invalid(format!(
                 "the columns may be meant as any of the messages {} of subject {subject}: give the frame a column for \
                  each field of its message, or send a first record with a serializer",
                 names.join(", ")
-            )))
+            ))
+            .into())
         }
     }
 }
@@ -106,23 +100,12 @@ fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Cand
     all
 }
 
-/// Returns the full names of the messages in the newest records of a topic; none if the client may not read it.
-async fn newest_messages(
+/// Returns the full names of messages, from their schemas and indexes.
+async fn names_of(
     registry: &RegistryClient,
     subject: &str,
-    source: &SharedSource,
-) -> Result<HashSet<String>, SendError> {
-    let source = source.clone();
-    let read = tokio::task::spawn_blocking(move || newest_indexes(source)).await;
-    let found = match read.map_err(|_| SendError::Invalid("the thread that read the topic failed".to_owned()))? {
-        Ok(found) => found,
-        Err(ScanError::Client(error)) => match error.code() {
-            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => HashSet::new(),
-            _ => return Err(error.into()),
-        },
-        // The records were deleted meanwhile, or are damaged.
-        Err(_) => HashSet::new(),
-    };
+    found: HashSet<(SchemaKey, Vec<usize>)>,
+) -> Result<HashSet<String>, Error> {
     let mut names = HashSet::new();
     for (key, path) in found {
         let parsed = match registry.schema_of(&key, subject).await {
@@ -134,19 +117,4 @@ async fn newest_messages(
         }
     }
     Ok(names)
-}
-
-/// Returns the schemas of the newest records, each with the indexes of its message.
-fn newest_indexes(source: SharedSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
-    let scan = Scan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
-    let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
-    let ends: Vec<_> = filled.map(|range| PartitionRange { start: range.end - NEWEST, ..*range }).collect();
-    let mut found = HashSet::new();
-    scan.within(&ends).look(Form::Value, &mut |data, header| {
-        if let Ok((key, framed)) = framing::split(data, header) {
-            found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
-        }
-        Ok(())
-    })?;
-    Ok(found)
 }

@@ -2,39 +2,47 @@
 //!
 //! A message is read from its bytes straight into the cells, as [`protobuf_plan`](super::protobuf_plan) has compiled it.
 
+mod evolve;
+mod fields;
+mod message;
+pub(crate) mod plan;
+mod text;
+pub(crate) mod types;
+pub(crate) mod write;
+
 use std::collections::HashMap;
 
 use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
-use super::budget::Budget;
-use super::cells::{Cells, Store};
-use super::decoded::{Decoded, MISFIT};
-use super::protobuf_fields::{WRONG, integer, next, scalar_json};
-use super::protobuf_plan::{Plan, Read, Shape};
-use super::texts::text;
+use crate::budget::Budget;
+use crate::cells::{Cells, Store};
+use crate::decoded::{Decoded, MISFIT};
+use crate::protobuf::fields::{WRONG, integer, next, scalar_json};
+use crate::protobuf::plan::{Plan, Read, Shape};
+use crate::texts::text;
 
 /// How deep a value may contain others.
-pub(super) const MAX_DEPTH: usize = 100;
-pub(super) const DEEP: &str = "its messages are nested more than 100 deep";
+pub(crate) const MAX_DEPTH: usize = 100;
+pub(crate) const DEEP: &str = "its messages are nested more than 100 deep";
 
 /// Reads messages of a schema.
-pub(super) struct Input<'s> {
-    pub(super) schema: &'s ProtoSchema,
-    pub(super) budget: Budget,
+pub(crate) struct Input<'s> {
+    pub(crate) schema: &'s ProtoSchema,
+    pub(crate) budget: Budget,
 }
 
 impl<'s> Input<'s> {
     /// Begins to read a value.
     #[inline]
-    pub(super) fn new(schema: &'s ProtoSchema, data: &[u8]) -> Input<'s> {
+    pub(crate) fn new(schema: &'s ProtoSchema, data: &[u8]) -> Input<'s> {
         Input { schema, budget: Budget::of(data) }
     }
 
     /// Returns a message as Protobuf's parsers understand it: of a oneof only the last field counts, and the pieces of an
     /// inner message are one message.
     #[cold]
-    pub(super) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
+    pub(crate) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
             self.schema.fields(name, message).map(|it| (it.number.unsigned_abs(), it)).collect();
@@ -65,7 +73,7 @@ impl<'s> Input<'s> {
     }
 
     /// Reads a message into its columns, which all have `row` cells before it.
-    pub(super) fn message(&self, bytes: &[u8], plan: &Plan, cells: &mut [Cells], row: usize, depth: usize) -> Decoded {
+    pub(crate) fn message(&self, bytes: &[u8], plan: &Plan, cells: &mut [Cells], row: usize, depth: usize) -> Decoded {
         let merged;
         let mut reader = Reader::new(bytes);
         if plan.has_conflict(bytes)?
@@ -158,7 +166,7 @@ impl<'s> Input<'s> {
 
     /// Reads one value into a cell.
     #[inline]
-    pub(super) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
+    pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
         match (read, value, &mut cells.store) {
             (Read::Scalar(one), value, _) => return self.scalar(*one, value, cells),
             (Read::Enum(known), Value::Varint(number), Store::Symbols(keys, symbols)) => {
@@ -263,7 +271,7 @@ impl<'s> Input<'s> {
 }
 
 /// Calls `each` for the numbers that are packed into one value, whatever the schema says about that.
-pub(super) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(Value<'a>) -> Decoded) -> Decoded {
+pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(Value<'a>) -> Decoded) -> Decoded {
     let mut reader = Reader::new(packed);
     while !reader.rest().is_empty() {
         let value = match scalar {
@@ -282,7 +290,7 @@ pub(super) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(
 
 /// Returns the default of a type as if it was sent.
 #[inline]
-pub(super) fn zero(kind: Scalar) -> Value<'static> {
+pub(crate) fn zero(kind: Scalar) -> Value<'static> {
     match kind {
         Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64 => Value::Fixed64(0),
         Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32 => Value::Fixed32(0),
@@ -307,7 +315,7 @@ fn put(out: &mut Vec<u8>, number: u32, value: Value<'_>) {
 
 /// Returns the fields 1 and 2 of a message: the key and value of an entry, or the seconds and nanoseconds of a time.
 #[inline]
-pub(super) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
+pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
     let (mut found, mut reader) = ([None; 2], Reader::new(bytes));
     while let Some((number, value)) = next(&mut reader)? {
         if let 1 | 2 = number {
@@ -319,7 +327,7 @@ pub(super) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
 
 /// Returns the seconds and nanoseconds of a `Timestamp` or a `Duration`.
 #[inline]
-pub(super) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
+pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
     match entry_of(bytes)?.map(|part| part.unwrap_or(Value::Varint(0))) {
         [Value::Varint(seconds), Value::Varint(nanos)] => Ok((seconds as i64, (nanos as i32).into())),
         _ => Err(WRONG),

@@ -7,16 +7,16 @@ use arrow_schema::DataType;
 use strandline_registry::protobuf::wire::Reader;
 use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scalar};
 
-use super::avro_plan::Targets;
-use super::cells::{Cells, Store};
-use super::decoded::{Decoded, MISFIT};
-use super::protobuf_fields::next;
-use super::protobuf_types::{Special, scalar_type, special};
-use super::types::{per_second, range_of};
+use crate::avro::plan::Targets;
+use crate::cells::{Cells, Store};
+use crate::decoded::{Decoded, MISFIT};
+use crate::protobuf::fields::next;
+use crate::protobuf::types::{Special, scalar_type, special};
+use strandline_columns::types::{per_second, range_of};
 
 /// How a value becomes a cell.
 #[derive(Debug)]
-pub(super) enum Read {
+pub(crate) enum Read {
     Scalar(Scalar),
     /// The keys of the constants in the column's dictionary, by their numbers.
     Enum(Vec<(i32, i32)>),
@@ -34,15 +34,15 @@ pub(super) enum Read {
 
 /// How a field becomes a column.
 #[derive(Debug)]
-pub(super) struct Column {
-    pub(super) number: u32,
-    pub(super) index: usize,
-    pub(super) shape: Shape,
-    pub(super) read: Read,
+pub(crate) struct Column {
+    pub(crate) number: u32,
+    pub(crate) index: usize,
+    pub(crate) shape: Shape,
+    pub(crate) read: Read,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Shape {
+pub(crate) enum Shape {
     /// Null if it was not sent.
     Optional,
     /// The default of its type if it was not sent.
@@ -59,15 +59,15 @@ pub(super) enum Shape {
 
 /// How a message becomes columns.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Its full name.
-    pub(super) name: String,
-    pub(super) columns: Vec<Column>,
+    pub(crate) name: String,
+    pub(crate) columns: Vec<Column>,
     by_number: ByNumber,
     /// For the fields of which a later value does not simply replace an earlier one: a bit for each, or for its oneof.
     bits: Option<ByNumber>,
     /// The columns that the message lacks.
-    pub(super) missing: Vec<usize>,
+    pub(crate) missing: Vec<usize>,
 }
 
 /// A small number for some field numbers.
@@ -101,7 +101,7 @@ impl Plan {
     ///
     /// # Errors
     /// A column cannot take the values of its field.
-    pub(super) fn new(
+    pub(crate) fn new(
         schema: &ProtoSchema,
         (scope, message): (&str, &Message),
         targets: &Targets<'_>,
@@ -161,13 +161,13 @@ impl Plan {
     }
 
     #[inline]
-    pub(super) fn column(&self, number: u32) -> Option<&Column> {
+    pub(crate) fn column(&self, number: u32) -> Option<&Column> {
         self.columns.get(self.by_number.get(number)? as usize)
     }
 
     /// Returns whether a message may have two fields of one oneof, or an inner message in several pieces.
     #[inline]
-    pub(super) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
+    pub(crate) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
         let Some(bits) = &self.bits else { return Ok(false) };
         let (mut seen, mut reader) = (0u64, Reader::new(bytes));
         while let Some((number, _)) = next(&mut reader)? {
@@ -210,7 +210,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
 }
 
 /// Compiles the reading of a message into one column, as a struct or as text.
-pub(super) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Read> {
+pub(crate) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Read> {
     match cells.store {
         Store::Text(_) => Ok(Read::Json(name.to_owned())),
         _ => Plan::nested(schema, name, message, cells).map(|plan| Read::Message(Box::new(plan))),

@@ -7,12 +7,12 @@ use std::collections::HashMap;
 use strandline_registry::protobuf::wire::{Reader, Value};
 use strandline_registry::protobuf::{Field, FieldType, Found, Scalar};
 
-use super::budget::STEP;
-use super::cells::{Cells, Store};
-use super::decoded::{Decoded, MISFIT};
-use super::protobuf::{DEEP, Input, MAX_DEPTH, entry_of, time_of, unpack, zero};
-use super::protobuf_fields::{WRONG, next, scalar_json};
-use super::texts::{fraction, moment, text};
+use crate::budget::STEP;
+use crate::cells::{Cells, Store};
+use crate::decoded::{Decoded, MISFIT};
+use crate::protobuf::fields::{WRONG, next, scalar_json};
+use crate::protobuf::{DEEP, Input, MAX_DEPTH, entry_of, time_of, unpack, zero};
+use crate::texts::{fraction, moment, text};
 
 /// The values of a message by the numbers of their fields.
 type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
@@ -27,7 +27,7 @@ fn sent(bytes: &[u8]) -> Decoded<Sent<'_>> {
 
 impl Input<'_> {
     /// Writes a message that is a cell of text: a time as in Protobuf's JSON but without quotes, anything else as JSON.
-    pub(super) fn cell_json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
+    pub(crate) fn cell_json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
         let nanos = || time_of(bytes).map(|(seconds, nanos)| i128::from(seconds) * 1_000_000_000 + i128::from(nanos));
         let shown = match name {
             "google.protobuf.Timestamp" => moment(nanos()?)? + "Z",
@@ -43,7 +43,7 @@ impl Input<'_> {
 
     /// Adds the list or map in a field of a message to a column of text.
     #[cold]
-    pub(super) fn field_text(&self, name: &str, number: u32, bytes: &[u8], cells: &mut Cells, depth: usize) -> Decoded {
+    pub(crate) fn field_text(&self, name: &str, number: u32, bytes: &[u8], cells: &mut Cells, depth: usize) -> Decoded {
         let (Some(Found::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
             return Err(MISFIT);
         };
@@ -56,7 +56,7 @@ impl Input<'_> {
     }
 
     /// Writes a message as JSON, with the fields that were sent.
-    pub(super) fn json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
+    pub(crate) fn json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
@@ -82,7 +82,7 @@ impl Input<'_> {
         out.push(b'{');
         for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, of(field)?))) {
             self.budget.grow(field.name.len() + STEP)?;
-            crate::json::raw::put_name(out, &field.name);
+            strandline_json::raw::put_name(out, &field.name);
             self.field_json(field, name, values, out, depth)?;
         }
         out.push(b'}');
@@ -142,7 +142,7 @@ impl Input<'_> {
             // The names of JSON are texts, whatever the type of the key.
             let mut name = Vec::new();
             scalar_json(key, own.unwrap_or(zero(key)), &mut name, 0)?;
-            crate::json::raw::put_name(out, &String::from_utf8_lossy(&name));
+            strandline_json::raw::put_name(out, &String::from_utf8_lossy(&name));
             let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));
             self.json_value(kind, scope, value, out, depth)?;
         }

@@ -22,12 +22,12 @@ use std::collections::HashSet;
 use arrow_schema::{DataType, Fields, TimeUnit};
 use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
 
-use super::types::{Around, field, list, map, names};
+use strandline_columns::types::{Around, field, list, map, names};
 
 const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
 
 /// Returns the columns of a message.
-pub(super) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fields {
+pub(crate) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fields {
     let mut fields = Fields::empty();
     Around::new().column(name, 0, |around| {
         fields = fields_of(schema, name, message, around);
@@ -76,7 +76,7 @@ fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, aro
 }
 
 /// A message with a meaning of its own.
-pub(super) enum Special {
+pub(crate) enum Special {
     Timestamp,
     Duration,
     Wrapper(Scalar),
@@ -84,7 +84,7 @@ pub(super) enum Special {
     Json,
 }
 
-pub(super) fn special(name: &str, message: &Message) -> Option<Special> {
+pub(crate) fn special(name: &str, message: &Message) -> Option<Special> {
     let name = name.strip_prefix("google.protobuf.")?;
     match (name, message.fields.as_slice()) {
         ("Timestamp", _) => Some(Special::Timestamp),
@@ -99,7 +99,7 @@ pub(super) fn special(name: &str, message: &Message) -> Option<Special> {
     }
 }
 
-pub(super) fn scalar_type(scalar: Scalar) -> DataType {
+pub(crate) fn scalar_type(scalar: Scalar) -> DataType {
     match scalar {
         Scalar::Int32 | Scalar::Sint32 | Scalar::Sfixed32 => DataType::Int32,
         Scalar::Int64 | Scalar::Sint64 | Scalar::Sfixed64 => DataType::Int64,

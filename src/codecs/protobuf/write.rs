@@ -13,30 +13,38 @@
 //! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
 //! fields that it lacks in addition, with numbers that no version has used.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef};
-use arrow_schema::{DataType, Field, TimeUnit};
-use strandline_client::ClientError;
+use arrow_array::{ArrayRef, Float64Array};
+use arrow_schema::{DataType, Field, Fields, TimeUnit};
+use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
-use strandline_registry::framing::put_prefix;
+use strandline_registry::framing::{SchemaKey, put_prefix};
 use strandline_registry::protobuf::wire::{put_bytes, put_number, put_varint, zigzag};
 use strandline_registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
 use strandline_registry::{Definition, Parsed, SchemaType};
 
-use super::protobuf_types::{Special, scalar_type, special};
-use super::texts::nanos;
-use super::types::flat;
-use super::write::record_name;
-use super::write_cells::{bytes, double, float, integer, is_null, item_of, pair_of, widest, within};
-use super::write_protobuf_message::choose;
-use super::write_protobuf_schema::{Columns, extended, named};
-use super::{WritesRows, Written, check_registers};
-use crate::SendError;
-use crate::source::SharedSource;
+use crate::Error;
+use crate::avro::recipe::record_name;
+use crate::given::{ABSENT, has_nan_as_null, is_empty, merged, merged_field, merged_part};
+use crate::protobuf::evolve::{extended, named};
+use crate::protobuf::message::choose;
+use crate::protobuf::types::{Special, scalar_type, special};
+use crate::texts::nanos;
+use crate::write_cells::{
+    At, Entries, NOT_NULL, OTHER_KIND, as_text, bytes, child_of, double, float, integer, is_null, widest, within,
+};
+use crate::{WritesRows, Written, check_registers};
+use strandline_columns::types::{flat, item_of};
+
+/// Returns the schemas of a topic's newest records, each with the indexes of its message.
+pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
 
 /// How rows become messages.
 #[derive(Debug)]
-pub(crate) struct ProtobufRecipe {
+pub struct ProtobufRecipe {
     columns: Vec<usize>,
     /// The id in front of each value, with the index of the message.
     prefix: Vec<u8>,
@@ -51,18 +59,10 @@ struct Put {
     oneof: Option<usize>,
     number: u32,
     index: usize,
-    shape: Shape,
+    /// The bytes for a null, and the type id of the cells that are left out. Without bytes the field cannot be null, because
+    /// its reader would find a default instead.
+    null: (Option<Vec<u8>>, Option<i8>),
     write: Write,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Shape {
-    /// It is left out if it is null.
-    Optional,
-    /// It cannot be null, because its reader would find a default instead.
-    Plain,
-    Repeated,
-    Map(Scalar),
 }
 
 /// How a value is written.
@@ -79,55 +79,68 @@ enum Write {
     Message(Vec<Put>),
     /// A message without fields from `true`, as a scan returns it; with whether it is a group.
     Empty(bool),
+    Repeated(Box<Write>),
+    /// With the type of its keys, and how each type of its values is written.
+    Map(Scalar, Entries, Vec<Write>),
+    /// How each child of a union of Arrow is written, by its type id.
+    Kinds(Vec<(i8, Write)>),
+    /// A cell of this type as text.
+    Text(DataType, Box<Write>),
+    /// Only nulls fit.
+    Nothing,
 }
 
 impl ProtobufRecipe {
     /// Finds or registers the schema for these columns, each with its index in the table.
     ///
     /// # Errors
-    /// [`SendError::Registry`]; [`SendError::Invalid`] for a column that Protobuf cannot have.
-    pub(crate) async fn register(
+    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
+    pub async fn register<E: From<Error>>(
         registry: &RegistryClient,
-        source: &SharedSource,
+        (topic, newest): (&str, Newest<'_, E>),
         columns: &[(usize, &Field)],
-    ) -> Result<ProtobufRecipe, SendError> {
-        let (settings, topic) = (registry.settings(), source.topic());
-        let subject = settings.subjects.subject(topic, &record_name(topic));
-        let named: Vec<(&str, &DataType)> =
-            columns.iter().map(|(_, field)| (field.name().as_str(), field.data_type())).collect();
+    ) -> Result<ProtobufRecipe, E> {
+        let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+        let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
+        let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
+        let named = named(&all);
+        let compile_at = |schema: &ProtoSchema, path: &[usize]| {
+            let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
+            compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()))
+        };
         let recipe = |id, path: &[usize], fields| {
             let mut prefix = Vec::new();
             put_prefix(&mut prefix, id, Some(path));
-            let kinds = named.iter().map(|(_, kind)| widest(kind)).collect();
+            let kinds = columns.iter().map(|(_, field)| widest(field.data_type())).collect();
             ProtobufRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), prefix, fields, kinds }
         };
-        let latest = registry.latest_version(&subject).await?;
+        let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
         let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
             Some((latest, Parsed::Protobuf(schema))) => {
-                let fits = |path: &[usize]| compile_at(schema, path, &named).is_ok();
-                let path = choose(schema, &named, fits, (registry, &subject, source)).await?;
-                match compile_at(schema, &path, &named) {
+                let fits = |path: &[usize]| compile_at(schema, path).is_ok();
+                let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
+                match compile_at(schema, &path) {
                     Ok(fields) => return Ok(recipe(latest.id, &path, fields)),
                     Err(misfit) => check_registers(registry, &subject, &misfit)?,
                 }
-                let history = registry.history(&subject).await?;
+                let history = registry.history(&subject).await.map_err(Error::from)?;
                 let next = extended(schema, &path, &named, &history).and_then(|text| latest.changed(text));
-                (path, next.map_err(SendError::Invalid)?)
+                (path, next.map_err(Error::Invalid)?)
             }
             _ => {
                 check_registers(registry, &subject, "it does not exist")?;
                 let empty =
                     ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-                let text = empty.and_then(|empty| extended(&empty, &[0], &named, &[])).map_err(SendError::Invalid)?;
-                let schema = ProtoSchema::parse(&text, &[]).map_err(SendError::Invalid)?;
+                let text = empty.and_then(|empty| extended(&empty, &[0], &named, &[])).map_err(Error::Invalid)?;
+                let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
                 (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
             }
         };
         let Parsed::Protobuf(schema) = &parsed else {
-            return Err(SendError::Invalid("its schema is no Protobuf".into()));
+            return Err(Error::Invalid("its schema is no Protobuf".into()).into());
         };
-        let fields = compile_at(schema, &path, &named).map_err(SendError::Invalid)?;
-        Ok(recipe(registry.register(&subject, &definition).await?, &path, fields))
+        let fields = compile_at(schema, &path).map_err(Error::Invalid)?;
+        Ok(recipe(registry.register(&subject, &definition).await.map_err(Error::from)?, &path, fields))
     }
 }
 
@@ -140,103 +153,148 @@ impl WritesRows for ProtobufRecipe {
         &self.kinds
     }
 
-    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, ClientError> {
+    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
         out.clear();
         out.extend_from_slice(&self.prefix);
         let written = message(&self.fields, columns, row, out);
-        written
-            .map(|()| true)
-            .map_err(|reason| ClientError::Invalid(format!("the row cannot be written as Protobuf: {reason}").into()))
+        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Protobuf: {reason}"))
     }
 }
 
-/// Compiles the writing of columns as the message with these indexes in its file.
-fn compile_at(schema: &ProtoSchema, path: &[usize], columns: &Columns<'_>) -> Result<Vec<Put>, String> {
-    let (name, message) = schema.message_at(path).ok_or("its schema has no message")?;
-    compile_message(schema, &name, message, columns)
-}
-
+/// Compiles the writing of columns as a message. `all` is the [`merged`] type of all values at its place.
 fn compile_message(
     schema: &ProtoSchema,
     scope: &str,
     message: &Message,
-    columns: &Columns<'_>,
+    columns: &Fields,
+    all: &DataType,
 ) -> Result<Vec<Put>, String> {
     let is_required = |field: &protobuf::Field| {
         field.label == Some(Label::Required)
             || schema.feature(scope, field, "field_presence") == Some("LEGACY_REQUIRED")
     };
     let mut required = message.fields.iter().filter(|field| is_required(field));
-    if let Some(missing) = required.find(|field| !columns.iter().any(|(name, _)| *name == field.name)) {
+    if let Some(missing) = required.find(|field| columns.find(&field.name).is_none()) {
         return Err(format!("field {:?} is required and has no column", missing.name));
     }
     let mut puts = Vec::with_capacity(columns.len());
-    for (index, (name, column)) in columns.iter().enumerate() {
+    for (index, column) in columns.iter().enumerate() {
+        let (name, kind) = (column.name(), flat(column.data_type()));
         let field = schema.fields(scope, message).find(|field| field.name == *name);
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
-        let column = flat(column);
-        let misfit = || format!("column {name:?} is {column}, and its field is {}", field.kind);
-        let (shape, kind, values) = match (&field.kind, pair_of(&column), item_of(&column)) {
-            (FieldType::Map(key, value), Some((keys, values)), _) if fits(*key, keys) => {
-                (Shape::Map(*key), &**value, values)
+        let is_scalar = match &field.kind {
+            FieldType::Named(name) => {
+                matches!(schema.resolve(name, scope).and_then(|it| schema.get(it)), Some(Found::Enum(_)))
             }
-            (kind, _, Some(item)) if field.is_repeated() => (Shape::Repeated, kind, item.data_type()),
-            _ if field.is_repeated() && !column.is_null() => return Err(misfit()),
-            (kind, ..) => (Shape::Optional, kind, &column),
+            kind => matches!(kind, FieldType::Scalar(_)),
         };
-        let is_group = matches!(field.kind, FieldType::Group(_))
-            || !matches!(shape, Shape::Map(_)) && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
-        let write = match compile(schema, kind, scope, values)? {
-            Some(Write::Message(puts)) if is_group => Write::Group(puts),
-            Some(Write::Empty(_)) => Write::Empty(is_group),
-            Some(Write::Time(..) | Write::Wrapper(_)) if is_group => return Err(misfit()),
-            Some(write) => write,
-            // Nothing is written for nulls.
-            None if values.is_null() && matches!(kind, FieldType::Scalar(_)) => Write::Scalar(Scalar::Bool),
-            None if values.is_null() => Write::Message(Vec::new()),
-            None => return Err(misfit()),
+        let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
+        let (place, all) = (Place { schema, scope, field }, merged_part(all, Some(name), &kind));
+        let write = match place.compile(&field.kind, field.is_repeated(), &kind, &all) {
+            Ok(Some(write)) => write,
+            _ if is_empty(column) && !is_plain => Write::Nothing,
+            Ok(None) => return Err(format!("column {name:?} is {all}, and its field is {}", field.kind)),
+            Err(reason) => return Err(reason),
         };
-        let is_scalar = matches!(write, Write::Scalar(_) | Write::Enum(_)) && !field.is_repeated();
-        let is_plain = is_required(field) || is_scalar && !schema.has_presence(scope, field);
-        let shape = if shape == Shape::Optional && is_plain { Shape::Plain } else { shape };
-        puts.push(Put {
-            name: field.name.clone(),
-            oneof: field.oneof,
-            number: field.number.unsigned_abs(),
-            index,
-            shape,
-            write,
-        });
+        let (number, mut null) = (field.number.unsigned_abs(), (!is_plain).then(Vec::new));
+        if is_plain && has_nan_as_null(column) {
+            let (nan, mut bytes): (ArrayRef, _) = (Arc::new(Float64Array::from(vec![f64::NAN])), Vec::new());
+            null = put(number, &write, (&nan, 0), &mut bytes).ok().map(|()| bytes);
+        }
+        let absent = match &kind {
+            DataType::Union(kinds, _) if !is_required(field) => kinds.iter().find(|(_, it)| it.name() == ABSENT),
+            _ => None,
+        };
+        let null = (null, absent.map(|(id, _)| id));
+        puts.push(Put { name: field.name.clone(), oneof: field.oneof, number, index, null, write });
     }
     Ok(puts)
 }
 
-/// Returns how the values of a column are written; `None` if they do not fit.
-fn compile(schema: &ProtoSchema, kind: &FieldType, scope: &str, column: &DataType) -> Result<Option<Write>, String> {
-    use DataType::*;
-    let column = flat(column);
-    let name = match kind {
-        FieldType::Scalar(scalar) => return Ok(fits(*scalar, &column).then_some(Write::Scalar(*scalar))),
-        FieldType::Named(name) | FieldType::Group(name) => {
-            schema.resolve(name, scope).ok_or("its schema lacks a type")?
-        }
-        FieldType::Map(..) => return Ok(None),
-    };
-    Ok(match (schema.get(name), &column) {
-        (Some(Found::Enum(constants)), Utf8 | LargeUtf8 | Utf8View | Null) => {
-            Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
-        }
-        (Some(Found::Enum(_)), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
-        (Some(Found::Message(message)), _) => match (special(name, message), &column) {
-            (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
-            (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
-            (Some(Special::Wrapper(scalar)), _) => fits(scalar, &column).then_some(Write::Wrapper(scalar)),
-            (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(false)),
-            (None, Struct(fields)) => Some(Write::Message(compile_message(schema, name, message, &named(fields))?)),
+/// A field, with the schema and the name of its message.
+struct Place<'a> {
+    schema: &'a ProtoSchema,
+    scope: &'a str,
+    field: &'a protobuf::Field,
+}
+
+impl Place<'_> {
+    /// Returns how the values of a column are written as a type, or as a list of it; `None` if they do not fit. Among values of
+    /// several kinds, one that does not fit becomes text if the field takes that. Otherwise its row fails.
+    fn compile(
+        &self,
+        kind: &FieldType,
+        is_list: bool,
+        column: &DataType,
+        all: &DataType,
+    ) -> Result<Option<Write>, String> {
+        let column = flat(column);
+        Ok(match (kind, &column) {
+            (_, DataType::Null) => Some(Write::Nothing),
+            (_, DataType::Union(kinds, _)) => {
+                let each = kinds.iter().map(|(id, it)| Ok((id, self.compile(kind, is_list, it.data_type(), all)?)));
+                let each = each.collect::<Result<Vec<_>, String>>()?;
+                let fits = each.iter().any(|(_, write)| !matches!(write, None | Some(Write::Nothing))) || all.is_null();
+                if !fits && *all == DataType::Float64 {
+                    // Integers beside floats are of several kinds too.
+                    return self.compile(kind, is_list, &column, &DataType::Utf8);
+                }
+                fits.then(|| {
+                    Write::Kinds(each.into_iter().map(|(id, it)| (id, it.unwrap_or(Write::Nothing))).collect())
+                })
+            }
+            (FieldType::Map(key, value), _) => {
+                let Some((entries, kinds)) = Entries::of(&column) else { return Ok(None) };
+                let writes = kinds.iter().map(|kind| self.compile(value, false, kind, &merged(kind)));
+                writes.collect::<Result<Option<_>, _>>()?.map(|writes| Write::Map(*key, entries, writes))
+            }
+            _ if is_list => {
+                let Some(item) = item_of(&column).map(|item| item.data_type()) else { return Ok(None) };
+                self.compile(kind, false, item, &merged_part(all, None, item))?
+                    .map(|item| Write::Repeated(Box::new(item)))
+            }
+            _ => match self.single(kind, &column, all)? {
+                None if *all == DataType::Utf8 => {
+                    self.single(kind, all, all)?.map(|it| Write::Text(column, Box::new(it)))
+                }
+                write => write,
+            },
+        })
+    }
+
+    fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<Write>, String> {
+        use DataType::*;
+        let Place { schema, scope, field } = *self;
+        let name = match kind {
+            FieldType::Scalar(scalar) => return Ok(fits(*scalar, column).then_some(Write::Scalar(*scalar))),
+            FieldType::Named(name) | FieldType::Group(name) => {
+                schema.resolve(name, scope).ok_or("its schema lacks a type")?
+            }
+            FieldType::Map(..) => return Ok(None),
+        };
+        let is_group = matches!(field.kind, FieldType::Group(_))
+            || !matches!(field.kind, FieldType::Map(..))
+                && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
+        Ok(match (schema.get(name), column) {
+            (Some(Found::Enum(constants)), Utf8 | LargeUtf8 | Utf8View) => {
+                Some(Write::Enum(constants.values.iter().map(|value| (value.name.clone(), value.number)).collect()))
+            }
+            (Some(Found::Enum(_)), _) => column.is_integer().then_some(Write::Scalar(Scalar::Int32)),
+            (Some(Found::Message(message)), _) => match (special(name, message), column) {
+                (Some(_), _) if is_group => None,
+                (Some(Special::Timestamp), Timestamp(unit, _)) => Some(Write::Time(true, *unit)),
+                (Some(Special::Duration), Duration(unit)) => Some(Write::Time(false, *unit)),
+                (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then_some(Write::Wrapper(scalar)),
+                (None, Boolean) if schema.fields(name, message).next().is_none() => Some(Write::Empty(is_group)),
+                (None, Struct(fields)) => {
+                    let puts = compile_message(schema, name, message, fields, all)?;
+                    Some(if is_group { Write::Group(puts) } else { Write::Message(puts) })
+                }
+                _ => None,
+            },
             _ => None,
-        },
-        _ => None,
-    })
+        })
+    }
 }
 
 /// Returns whether the values of a column are of the kind of a scalar type.
@@ -253,50 +311,72 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
 
 fn message(puts: &[Put], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Written {
     let is_set = |put: &&Put| !is_null(&columns[put.index], row);
-    for (at, put) in puts.iter().enumerate() {
-        let rival = put.oneof.and_then(|_| puts[..at].iter().filter(is_set).find(|other| other.oneof == put.oneof));
-        let written = match (is_set(&put), put.shape, rival) {
-            (false, Shape::Plain, _) => Err("a cell is null, and its field cannot be".to_owned()),
-            (false, ..) => Ok(()),
+    for (at, own) in puts.iter().enumerate() {
+        let rival = own.oneof.and_then(|_| puts[..at].iter().filter(is_set).find(|other| other.oneof == own.oneof));
+        let column = &columns[own.index];
+        let written = match (is_set(&own), &own.null, rival) {
+            (false, (_, Some(absent)), _) if child_of(column, row).0 == *absent => Ok(()),
+            (false, (bytes, _), _) => bytes.as_ref().map(|bytes| out.extend(bytes)).ok_or_else(|| NOT_NULL.to_owned()),
             (true, _, Some(other)) => Err(format!("{} of the same oneof has a value too", other.name)),
-            (true, _, None) => cell(put, &columns[put.index], row, out),
+            (true, _, None) => put(own.number, &own.write, (column, row), out),
         };
-        written.map_err(|problem| format!("{}: {problem}", put.name))?;
+        written.map_err(|problem| format!("{}: {problem}", own.name))?;
     }
     Ok(())
 }
 
-fn cell(put: &Put, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Written {
-    let key = match put.shape {
-        Shape::Optional | Shape::Plain => return field(put.number, &put.write, column, row, out),
-        Shape::Repeated => return repeated(put, &column.as_list::<i64>().value(row), out),
-        Shape::Map(key) => key,
-    };
-    let entries = column.as_map().value(row);
-    let (keys, values) = (entries.column(0), entries.column(1));
-    for index in 0..entries.len() {
-        if is_null(values, index) {
-            return Err("a value of a map is null, which Protobuf lacks".to_owned());
-        }
-        let mut pair = Vec::new();
-        field(1, &Write::Scalar(key), keys, index, &mut pair)?;
-        field(2, &put.write, values, index, &mut pair)?;
-        put_bytes(out, put.number, &pair);
+/// Returns how a cell that is not null is written by its own type, and that cell.
+#[inline]
+fn by_kind<'a>(mut write: &'a Write, mut cell: At<'a>) -> (&'a Write, At<'a>) {
+    while let Write::Kinds(writes) = write {
+        let (id, child) = child_of(cell.0, cell.1);
+        (write, cell) = (writes.iter().find(|(own, _)| *own == id).map_or(&Write::Nothing, |(_, write)| write), child);
     }
-    Ok(())
+    (write, cell)
+}
+
+/// Writes a cell that is not null as the field with this number.
+fn put(number: u32, write: &Write, cell: At<'_>, out: &mut Vec<u8>) -> Written {
+    match by_kind(write, cell) {
+        (Write::Text(own, write), cell) => {
+            let text = as_text(cell, own)?;
+            if is_null(&text, 0) { Ok(()) } else { put(number, write, (&text, 0), out) }
+        }
+        (Write::Repeated(write), cell) => repeated(number, write, cell, out),
+        (Write::Map(key, entries, writes), cell) => {
+            entries.get(cell)?.into_iter().try_for_each(|(own, kind, value)| {
+                if is_null(value.0, value.1) {
+                    return Err("a value of a map is null, which Protobuf lacks".to_owned());
+                }
+                if is_null(own.0, own.1) || !fits(*key, own.0.data_type()) {
+                    return Err(format!("the key of a map is no {}", key.word()));
+                }
+                let mut pair = Vec::new();
+                put(1, &Write::Scalar(*key), own, &mut pair)?;
+                put(2, &writes[kind], value, &mut pair)?;
+                put_bytes(out, number, &pair);
+                Ok(())
+            })
+        }
+        (write, (column, row)) => field(number, write, column, row, out),
+    }
 }
 
 /// Writes the items of a list. Numbers are packed into one value.
-fn repeated(put: &Put, items: &ArrayRef, out: &mut Vec<u8>) -> Written {
-    if items.logical_null_count() > 0 {
-        return Err("an item of a list is null, which Protobuf lacks".to_owned());
+fn repeated(number: u32, write: &Write, (column, row): At<'_>, out: &mut Vec<u8>) -> Written {
+    let (lists, mut packed) = (column.as_list::<i64>(), Vec::new());
+    for index in lists.value_offsets()[row] as usize..lists.value_offsets()[row + 1] as usize {
+        match by_kind(write, (lists.values(), index)) {
+            (_, (items, at)) if is_null(items, at) => {
+                return Err("an item of a list is null, which Protobuf lacks".into());
+            }
+            (write, item) if matches!(wire_type(write), BYTES | GROUP) => put(number, write, item, out)?,
+            (write, (items, at)) => value(write, items, at, &mut packed)?,
+        }
     }
-    if items.is_empty() || matches!(wire_type(&put.write), BYTES | GROUP) {
-        return (0..items.len()).try_for_each(|index| field(put.number, &put.write, items, index, out));
+    if !packed.is_empty() {
+        put_bytes(out, number, &packed);
     }
-    let mut packed = Vec::new();
-    (0..items.len()).try_for_each(|index| value(&put.write, items, index, &mut packed))?;
-    put_bytes(out, put.number, &packed);
     Ok(())
 }
 
@@ -309,12 +389,10 @@ fn wire_type(write: &Write) -> u64 {
     match write {
         Write::Scalar(Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64) => 1,
         Write::Scalar(Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32) => 5,
-        Write::Scalar(Scalar::String | Scalar::Bytes) | Write::Time(..) | Write::Wrapper(_) | Write::Message(_) => {
-            BYTES
-        }
-        Write::Empty(false) => BYTES,
-        Write::Group(_) | Write::Empty(true) => GROUP,
+        Write::Scalar(Scalar::String | Scalar::Bytes) => BYTES,
         Write::Scalar(_) | Write::Enum(_) => 0,
+        Write::Group(_) | Write::Empty(true) => GROUP,
+        _ => BYTES,
     }
 }
 
@@ -370,6 +448,9 @@ fn value(write: &Write, column: &ArrayRef, row: usize, out: &mut Vec<u8>) -> Wri
             let mut inner = Vec::new();
             message(puts, column.as_struct().columns(), row, &mut inner)?;
             run(&inner);
+        }
+        Write::Repeated(_) | Write::Map(..) | Write::Kinds(_) | Write::Text(..) | Write::Nothing => {
+            return Err(OTHER_KIND.into());
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
-use strandline_arrow::schema_values::json_text;
+use strandline_codecs::json_text;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 use strandline_registry::Parsed;

@@ -4,7 +4,7 @@
 //! language | schema | 0 | another schema, or a value          language: A, J or P
 //! ```
 
-use strandline_arrow::schema_values::{json_text, single};
+use strandline_codecs::{json_text, single};
 use strandline_registry::difference::Roles;
 use strandline_registry::{Parsed, SchemaType, framing};
 

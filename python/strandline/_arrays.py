@@ -1,0 +1,65 @@
+"""Replaces the parts of Arrow's columns that a library cannot use, at any depth."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
+
+
+def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
+    """Return whether a type, or one within it, passes the test."""
+    parts = (
+        [kind.value_type] if pa.types.is_dictionary(kind) else [kind.field(at).type for at in range(kind.num_fields)]
+    )
+    return test(kind) or any(has(part, test) for part in parts)
+
+
+def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
+    """Return a table with `change` applied to the arrays whose type passes the test."""
+
+    def within(array: pa.Array) -> pa.Array:
+        kind = array.type
+        if test(kind) or not has(kind, test):
+            return change(array) if test(kind) else array
+        if pa.types.is_dictionary(kind):
+            return pa.DictionaryArray.from_arrays(array.indices, within(array.dictionary), ordered=kind.ordered)
+        mask = array.is_null()
+        if pa.types.is_struct(kind):
+            return pa.StructArray.from_arrays([*map(within, array.flatten())], [it.name for it in kind], mask=mask)
+        if pa.types.is_fixed_size_list(kind):
+            return within(array.cast(pa.list_(kind.value_field)))
+        # The offsets of a slice cannot be combined with a mask, so they are copied.
+        ends = pc.add(array.offsets, pa.scalar(0, array.offsets.type))
+        if pa.types.is_map(kind):
+            return pa.MapArray.from_arrays(ends, within(array.keys), within(array.items), mask=mask)
+        return type(array).from_arrays(ends, within(array.values), mask=mask)
+
+    for at, field in enumerate(data.schema):
+        if has(field.type, test):
+            column = pa.chunked_array([*map(within, data[at].chunks or [pa.nulls(0, field.type)])])
+            data = data.set_column(at, field.with_type(column.type), column)
+    return data
+
+
+def is_view(kind: pa.DataType) -> bool:
+    """Return whether a type is a view of texts or bytes."""
+    return kind in _WITHOUT_VIEWS
+
+
+def without_views(table: pa.Table) -> pa.Table:
+    """Return a table without views, for which pyarrow lacks many functions."""
+    return replaced(table, is_view, lambda array: array.cast(_WITHOUT_VIEWS[array.type]))
+
+
+def for_parquet(table: pa.Table) -> pa.Table:
+    """Return a table without views, and with the text `{}` for structs without fields, which Parquet lacks."""
+    return replaced(
+        without_views(table), lambda it: it == pa.struct([]), lambda it: pc.if_else(it.is_valid(), "{}", None)
+    )

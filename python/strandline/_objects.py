@@ -1,0 +1,294 @@
+"""Python's objects as the cells of a table: each keeps its own type, whatever the other cells have.
+
+JSON is written from the objects themselves. A schema needs Arrow's types, so a column of several kinds becomes a union,
+in which dicts with different names are different structs.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime as dt
+import enum
+import json
+import numbers
+from collections.abc import Iterable, Mapping, Sequence
+from decimal import Decimal
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from strandline._strandline import _json_texts
+
+if TYPE_CHECKING:
+    import pyarrow
+
+_NONE = type(None)
+_MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
+_SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
+_GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearray, bytes), (Mapping, dict))
+# A union has at most 128 children.
+_CHILDREN = 100
+
+
+class Absent:
+    """The cell of a dict that lacks the field."""
+
+
+class _Json(str):
+    """A value that is JSON already."""
+
+
+def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
+    """Reduce an object for the writer of JSON, which knows only the exact types of Python.
+
+    Returns
+    -------
+    tuple
+        A simpler "value", text that is "json", a "time" in ISO 8601, a duration in "nanoseconds", or bytes of "floats".
+
+    Raises
+    ------
+    TypeError
+        If JSON has no form for it.
+    """
+    kind = type(value)
+    match value:
+        case _ if kind.__name__ in _MISSING:
+            return "value", None
+        case enum.Enum():
+            return "value", value.value
+        case int() | float():
+            return "value", int(value) if isinstance(value, int) else float(value)
+        case Decimal() if not value.is_finite():
+            return "value", float("nan" if value.is_nan() else value)
+        case Decimal():
+            # Arrow's decimals have no exponent, and at most 76 digits.
+            return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
+        case str():
+            # The writer takes any other string than one with half of a surrogate pair.
+            return ("json", json.dumps(value)) if kind is str else ("value", str.__str__(value))
+        case bytes() | bytearray() | memoryview():
+            return "value", bytes(value)
+        case dt.datetime():
+            utc = value if value.tzinfo is None else value.astimezone(dt.timezone.utc)
+            return "time", utc.isoformat().replace("+00:00", "Z")
+        case dt.date() | dt.time():
+            return "time", value.isoformat()
+        case dt.timedelta():
+            micros = (value.days * 86_400 + value.seconds) * 10**6 + value.microseconds
+            return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
+        case Mapping():
+            return "value", dict(value)
+        case list() | tuple() | set() | frozenset():
+            return "value", list(value)
+        case _ if hasattr(kind, "model_dump_json"):
+            return "json", str(value.model_dump_json())
+        case _ if dataclasses.is_dataclass(kind):
+            return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+        case _ if kind.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
+            return _of_numpy(value, is_key)
+        case _ if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
+            return "value", value.as_py()
+        case _ if isinstance(value, UUID) or kind.__name__ == "Period":
+            return "value", str(value)
+        case _ if kind.__name__ == "Interval":
+            return "value", {"left": value.left, "right": value.right, "closed": value.closed}
+    raise TypeError(f"{value!r} is {kind.__name__}, which JSON lacks: convert it to text or numbers")
+
+
+def _of_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
+    kind, is_short = value.dtype.kind, value.dtype.kind == "f" and value.itemsize < 8 and not is_key
+    if value.shape:
+        if is_short and value.ndim == 1 and not hasattr(value, "mask"):
+            return "floats", value.astype("<f4").tobytes()
+        # As a list, nanoseconds would be integers.
+        return "value", list(value) if is_short or kind in "mM" else value.tolist()
+    if kind == "f":
+        # Its own digits: as a double, 1.1 of 32 bits has more.
+        return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
+    if kind in "mM" and (is_key or value.dtype != "M8[D]"):
+        micros, nanos = value.astype(f"{kind}8[us]"), value.astype(f"{kind}8[ns]")
+        if micros.item() is None or micros == value:
+            return "value", micros.item()
+        return ("time", str(nanos)) if kind == "M" else ("nanoseconds", nanos.item())
+    return "value", value.tolist()
+
+
+def _has_nanos(cell: object) -> bool:
+    return getattr(cell, "nanosecond", 0) > 0 or getattr(cell, "nanoseconds", 0) > 0
+
+
+def _group(cell: Any) -> object:
+    """Return what the cells have in common that pyarrow converts together without a change; `object` for none."""
+    kind = type(cell)
+    if kind in _SINGLE or kind in (dict, list, Absent, _Json):
+        return kind
+    name = kind.__name__
+    if name in _MISSING:
+        return _NONE
+    if isinstance(cell, dt.datetime | dt.timedelta):
+        return isinstance(cell, dt.datetime), getattr(cell, "tzinfo", None) is None, _has_nanos(cell)
+    if name in ("datetime64", "timedelta64", "float32", "float16", "bool", "bool_") and hasattr(cell, "dtype"):
+        # pyarrow has no unit above seconds.
+        return (
+            bool
+            if cell.dtype.kind == "b"
+            else cell.dtype.name
+            if cell.dtype.name.endswith(("s]", "32", "16"))
+            else object
+        )
+    if isinstance(cell, dt.time):
+        return dt.time if cell.tzinfo is None else object
+    if isinstance(cell, list | tuple | set | frozenset) or (name in ("ndarray", "MaskedArray") and cell.shape):
+        return list
+    groups = (group for base, group in _GROUPS if isinstance(cell, base))
+    return object if isinstance(cell, enum.Enum) else next(groups, object)
+
+
+def groups_of(cells: Sequence[Any]) -> set[object]:
+    """Return the kinds of the cells that are not missing. Beside other kinds than numbers, NaN is missing."""
+    kinds: set[object] = set(map(type, cells))
+    groups = (kinds if kinds <= _SINGLE else set(map(_group, cells))) - {_NONE, Absent}
+    if float in groups and groups - {int, float} and all(cell != cell for cell in cells if isinstance(cell, float)):
+        groups.remove(float)
+    return groups
+
+
+def has_one_type(cells: Sequence[Any], merges_numbers: bool) -> bool:
+    """Return whether one type of Arrow holds all cells, as structs with all names, and inner integers as floats."""
+    groups = groups_of(cells)
+    if groups == {dict}:
+        fields: dict[object, list[object]] = {}
+        for name, part in (item for cell in cells if isinstance(cell, Mapping) for item in cell.items()):
+            fields.setdefault(name, []).append(part)
+        return all(isinstance(name, str) and has_one_type(parts, True) for name, parts in fields.items())
+    if groups == {list}:
+        lists = [cell for cell in cells if _group(cell) is list]
+        # The items of an array of numbers have one type, so the first one stands for all.
+        items = (it[:1] if getattr(it, "dtype", "O") != "O" else it for it in lists)
+        return all(getattr(it, "ndim", 1) == 1 for it in lists) and has_one_type([*chain.from_iterable(items)], True)
+    return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
+
+
+def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
+    """Convert cells that have one type."""
+    import pyarrow as pa
+
+    array = pa.array(cells, from_pandas=nan_is_null)
+    is_moment = pa.types.is_timestamp(array.type)
+    # pyarrow drops the nanoseconds of pandas.
+    if (is_moment or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
+        return pa.array(cells, pa.timestamp("ns", array.type.tz) if is_moment else pa.duration("ns"), from_pandas=True)
+    return array
+
+
+@dataclasses.dataclass(frozen=True)
+class Typed:
+    """Converts objects to Arrow, each with its own type."""
+
+    # Whether the values become JSON, which has a form for all that Arrow refuses.
+    is_json: bool
+    nan_is_null: bool
+
+    def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
+        """Convert cells of any kinds. With `may_be_text`, a field that has no other type for them gets their JSON."""
+        import pyarrow as pa
+
+        groups = groups_of(cells)
+        if len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE:
+            try:
+                return self._single(cells, nan_is_null=self.nan_is_null or float not in groups)
+            except OverflowError:
+                pass
+        rows: dict[object, list[int]] = {}
+        for row, cell in enumerate(cells):
+            kind = _group(cell)
+            if kind is dict and all(isinstance(name, str) for name in cell):
+                kind = (dict, *cell)
+            elif kind is int and not -(2**63) <= cell < 2**63:
+                kind = "uint64" if 0 < cell < 2**64 else object
+            elif kind is float and cell != cell and (self.nan_is_null or float not in groups):
+                kind = _NONE
+            rows.setdefault(kind, []).append(row)
+        special = {name: rows.pop(kind) for name, kind in (("null", _NONE), ("absent", Absent)) if kind in rows}
+        may_be_text |= bool(rows.keys() & {object, "uint64"})
+        if len(rows) == 1 and "absent" not in special and not may_be_text:
+            nulls = set(special.get("null", ()))
+            return self._of_kind(next(iter(rows)), [None if row in nulls else it for row, it in enumerate(cells)])
+        if not rows and "absent" not in special:
+            return pa.nulls(len(cells))
+        children = [(name, own, pa.nulls(len(own))) for name, own in special.items()]
+        if len(rows) > _CHILDREN:
+            places, step = list(rows.values()), -(-len(rows) // _CHILDREN)
+            for at in range(0, len(places), step):
+                own = [row for part in places[at : at + step] for row in part]
+                children.append(("several", own, self.column([cells[row] for row in own])))
+        else:
+            children += [("one", own, self._of_kind(kind, [cells[row] for row in own])) for kind, own in rows.items()]
+        if may_be_text:
+            # The join of text and any other type is text.
+            children.append(("text", [], pa.array([], pa.string())))
+        return _union(children, len(cells))
+
+    def _of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
+        import pyarrow as pa
+
+        if kind is object:
+            return self.column([_simpler(cell) for cell in cells])
+        if kind is _Json:
+            return pa.array(cells, pa.json_())
+        if kind == "uint64":
+            return pa.array(cells, pa.uint64())
+        mask = pa.array([cell is None for cell in cells])
+        if isinstance(kind, tuple) and kind[0] is dict:
+            parts = [self.column([None if cell is None else cell[name] for cell in cells]) for name in kind[1:]]
+            if not parts:
+                return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
+            return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
+        if kind not in (list, dict):
+            return self._single(cells, self.nan_is_null)
+        present, ends = [cell for cell in cells if cell is not None], [0]
+        for cell in cells:
+            ends.append(ends[-1] + (0 if cell is None else len(cell)))
+        if kind is dict:
+            keys = self.column([key for cell in present for key in cell])
+            values = self.column([value for cell in present for value in cell.values()])
+            return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
+        if all(
+            type(it).__name__ == "ndarray" and it.ndim == 1 and it.dtype == present[0].dtype != "O" for it in present
+        ):
+            items = pa.concat_arrays([self._single(cell, self.nan_is_null) for cell in present])
+        else:
+            items = self.column([item for cell in present for item in cell])
+        return pa.LargeListArray.from_arrays(ends, items, mask=mask)
+
+    def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
+        import pyarrow as pa
+
+        try:
+            array = single(cells, nan_is_null)
+        except (pa.ArrowException, TypeError, ValueError):
+            if not self.is_json:
+                raise
+            return pa.array(_json_texts(list(cells), "value", False), pa.json_())
+        return array.cast(pa.large_string()) if array.type == pa.string() else array
+
+
+def _simpler(cell: object) -> object:
+    """Return an object that Arrow has no type for as one that it has."""
+    form, value = ("json", str(cell)) if type(cell) is int else plain(cell)
+    return _Json(value) if form == "json" else value
+
+
+def _union(children: Iterable[tuple[str, list[int], pyarrow.Array]], count: int) -> pyarrow.Array:
+    """Return the union of children, each with its name, its rows and their cells."""
+    import pyarrow as pa
+
+    names, places, arrays = zip(*children, strict=True)
+    kinds, offsets = [0] * count, [0] * count
+    for kind, rows in enumerate(places):
+        for offset, row in enumerate(rows):
+            kinds[row], offsets[row] = kind, offset
+    return pa.UnionArray.from_dense(
+        pa.array(kinds, pa.int8()), pa.array(offsets, pa.int32()), list(arrays), list(names)
+    )

@@ -1,0 +1,84 @@
+//! Writes the default of a field for the rows that lack it.
+
+use serde_json::Value;
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
+
+use crate::Written;
+use crate::avro::write::{long, run};
+
+/// Writes the default of a field. `left` is the number of values that it may still have.
+pub(crate) fn put_default(
+    schema: &AvroSchema,
+    id: TypeId,
+    default: &Value,
+    out: &mut Vec<u8>,
+    left: &mut usize,
+) -> Written {
+    *left = left.checked_sub(1).ok_or("its default is too large")?;
+    let wrong = || format!("the default {default} cannot be written");
+    match (schema.kind(id), default) {
+        (Kind::Union(branches), default) => {
+            for (index, branch) in branches.iter().enumerate() {
+                let mut own = Vec::new();
+                if put_default(schema, *branch, default, &mut own, left).is_ok() {
+                    long(out, index as i64);
+                    out.extend(own);
+                    return Ok(());
+                }
+            }
+            return Err(format!("the default {default} is of no branch"));
+        }
+        (Kind::Null, Value::Null) => {}
+        (Kind::Boolean, Value::Bool(is_true)) => out.push(u8::from(*is_true)),
+        (Kind::Int | Kind::Long, Value::Number(number)) if number.is_i64() => {
+            long(out, number.as_i64().unwrap_or_default())
+        }
+        (Kind::Float, Value::Number(number)) => {
+            out.extend((number.as_f64().unwrap_or_default() as f32).to_le_bytes());
+        }
+        (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
+        (Kind::String, Value::String(text)) => {
+            long(out, text.len() as i64);
+            out.extend(text.as_bytes());
+        }
+        (Kind::Enum(of_symbols), Value::String(text)) => {
+            let index =
+                of_symbols.symbols.iter().position(|symbol| symbol == text).ok_or("its default is no symbol")?;
+            long(out, index as i64);
+        }
+        (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| wrong())?.to_le_bytes()),
+        (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| wrong())?.to_le_bytes()),
+        (kind @ (Kind::Bytes | Kind::Fixed(_)), Value::String(text)) => {
+            // Each character is one byte.
+            let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().map_err(|_| wrong())?;
+            match kind {
+                Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(wrong()),
+                Kind::Fixed(_) => out.extend(bytes),
+                _ => run(out, &bytes),
+            }
+        }
+        (Kind::Array(kind), Value::Array(items)) => {
+            for item in items {
+                long(out, 1);
+                put_default(schema, *kind, item, out, left)?;
+            }
+            out.push(0);
+        }
+        (Kind::Map(kind), Value::Object(items)) => {
+            for (key, item) in items {
+                long(out, 1);
+                run(out, key.as_bytes());
+                put_default(schema, *kind, item, out, left)?;
+            }
+            out.push(0);
+        }
+        (Kind::Record(record), Value::Object(values)) => {
+            for field in &record.fields {
+                let value = values.get(&field.name).or(field.default.as_ref());
+                put_default(schema, field.schema, value.ok_or("its default lacks a field")?, out, left)?;
+            }
+        }
+        _ => return Err(wrong()),
+    }
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! What is known about the columns of a frame that is sent, beyond their types.
+//!
+//! Python's objects keep their own types: a column of several kinds is a union, in which dicts with different names are
+//! different structs. Each cell is written by its own type. Only a new field needs one type for all, which is [`merged`].
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef};
+use arrow_schema::{DataType, Field, FieldRef};
+use strandline_columns::types::{flat, item_of, joined, with_children};
+
+/// The key in the metadata of a column that says what its cells were. `python/strandline/_frames.py` sets it.
+const CELLS: &str = "strandline.cells";
+/// The key in the metadata of a column that has only nulls so far.
+const EMPTY: &str = "strandline.empty";
+/// The child of a union for the dicts that lack the field.
+pub(crate) const ABSENT: &str = "absent";
+
+/// Returns whether a column was made of Python's objects. Its texts are `LargeUtf8`, so `Utf8` in its merged type is a conflict.
+pub(crate) fn has_objects(column: &Field) -> bool {
+    column.metadata().get(CELLS).is_some_and(|cells| cells == "objects")
+}
+
+/// Returns whether the nulls of a column were NaN, as in pandas, so that a field that cannot be null gets NaN.
+pub(crate) fn has_nan_as_null(column: &Field) -> bool {
+    column.metadata().get(CELLS).is_some_and(|cells| cells == "nan")
+}
+
+/// Returns whether a column has only nulls so far. Its type then says nothing, and it fits each field that may be null.
+pub(crate) fn is_empty(column: &Field) -> bool {
+    column.metadata().contains_key(EMPTY)
+}
+
+/// Returns the field of a column with a note if its first cells are all null; the same for the fields of a struct.
+pub fn with_first_cells(field: &Field, cells: &ArrayRef) -> Field {
+    let mut field = field.clone();
+    if !cells.is_empty() && cells.logical_null_count() == cells.len() {
+        field.metadata_mut().insert(EMPTY.to_owned(), String::new());
+    }
+    let (DataType::Struct(fields), Some(structs)) = (field.data_type(), cells.as_struct_opt()) else { return field };
+    let fields = fields.iter().zip(structs.columns()).map(|(field, cells)| with_first_cells(field, cells)).collect();
+    field.with_data_type(DataType::Struct(fields))
+}
+
+pub(crate) fn has_union(kind: &DataType) -> bool {
+    matches!(kind, DataType::Union(..)) || children(kind).iter().any(|child| has_union(child.data_type()))
+}
+
+/// Returns the fields directly within a type.
+pub(crate) fn children(kind: &DataType) -> Vec<FieldRef> {
+    match kind {
+        DataType::Struct(fields) => fields.to_vec(),
+        DataType::Union(fields, _) => fields.iter().map(|(_, field)| field.clone()).collect(),
+        DataType::Map(entry, _) => vec![entry.clone()],
+        kind => item_of(kind).cloned().into_iter().collect(),
+    }
+}
+
+/// Returns a type with the join of each union's types in its place.
+pub(crate) fn merged(kind: &DataType) -> DataType {
+    match (kind, item_of(kind)) {
+        (DataType::Union(fields, _), _) => {
+            fields.iter().fold(DataType::Null, |all, (_, field)| joined(&all, &merged(field.data_type())))
+        }
+        (_, Some(item)) => DataType::List(Arc::new(merged_field(item))),
+        _ => with_children(kind, |_, field| merged(field.data_type())),
+    }
+}
+
+/// Returns a field with its [`merged`] type.
+pub(crate) fn merged_field(field: &Field) -> Field {
+    field.clone().with_data_type(merged(field.data_type()))
+}
+
+/// Returns the merged type of a struct's field, or without a name of a list's items. `all` is the merged type at the place
+/// of the struct or list, and `own` is the type of this part in one of its kinds.
+pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) -> DataType {
+    match (flat(all), name) {
+        (DataType::Struct(fields), Some(name)) => fields.find(name).map(|(_, field)| field.data_type().clone()),
+        (DataType::List(item), None) => Some(item.data_type().clone()),
+        _ => None,
+    }
+    .unwrap_or_else(|| merged(own))
+}

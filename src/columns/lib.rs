@@ -1,0 +1,32 @@
+//! JSON values as Arrow columns, and back.
+//!
+//! | file | what is in it |
+//! |---|---|
+//! | `infer` | the columns for JSON values: [`Inference`] |
+//! | [`types`] | the column for values of several schemas |
+//! | `decoder`, `cells` | from values to columns: [`JsonBuilder`] |
+//! | `scalars`, `moment` | the exact numbers, dates and times in such values |
+//! | `values` | what is in front of a value, and why one is no object |
+//! | [`encoder`] | from columns to values |
+//! | `maps` | maps without duplicate keys |
+//! | `modes` | the layout of bytes, and the origin of the types |
+
+mod cells;
+mod decoder;
+pub mod encoder;
+mod infer;
+mod maps;
+mod modes;
+mod moment;
+mod scalars;
+pub mod types;
+mod values;
+
+pub use decoder::{BadValue, DecodedJson, JsonBuilder, Misfit, Reason, check, count, decode};
+pub use infer::{Inference, settled};
+pub use maps::with_unique_keys;
+pub use modes::{Binary, Inferred};
+pub use values::{column_name, data, explained};
+
+#[cfg(test)]
+mod tests;

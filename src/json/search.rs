@@ -1,0 +1,105 @@
+//! Finds digits, quotes and expected names in JSON text, several bytes at a time.
+
+use memchr::memchr2;
+
+/// The digits at the start of eight bytes. They are read as one number, because the processor cannot predict where a loop over
+/// them would end.
+pub(crate) struct Digits {
+    /// The value of each digit in a byte, the first one in the lowest.
+    values: u64,
+    pub(crate) count: usize,
+}
+
+impl Digits {
+    const ONES: u64 = u64::MAX / 0xFF;
+
+    /// Finds none in fewer than eight bytes.
+    #[inline]
+    pub(crate) fn of(bytes: &[u8]) -> Digits {
+        let values = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first)) ^ (Self::ONES * 0x30);
+        // The lowest bit that is set is in the first byte above 9.
+        let others = (values.wrapping_add(Self::ONES * 0x76) | values) & (Self::ONES << 7);
+        Digits { values, count: others.trailing_zeros() as usize / 8 }
+    }
+
+    /// Joins the digits to pairs, those to groups of four, and those to the number.
+    #[inline]
+    pub(crate) fn number(&self) -> i64 {
+        let digits = self.values.unbounded_shl(64 - 8 * self.count as u32);
+        let pairs = (digits * 10 + (digits >> 8)) & 0x00FF_00FF_00FF_00FF;
+        let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_FFFF_0000_FFFF;
+        ((fours & 0xFFFF) * 10_000 + (fours >> 32)) as i64
+    }
+}
+
+/// Returns the position of the first quote or backslash. Most texts are so short that calling `memchr2` costs more than
+/// its search, so the first 16 bytes are searched as one number.
+#[inline(always)]
+pub(crate) fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+    const ONES: u128 = u128::MAX / 0xFF;
+    let Some((first, rest)) = bytes.split_first_chunk() else { return memchr2(b'"', b'\\', bytes) };
+    // The lowest bit that is set is in the first byte that equals `byte`.
+    let equal = |byte: u8| {
+        let difference = u128::from_le_bytes(*first) ^ (ONES * u128::from(byte));
+        difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+    };
+    match equal(b'"') | equal(b'\\') {
+        0 => memchr2(b'"', b'\\', rest).map(|at| first.len() + at),
+        found => Some(found.trailing_zeros() as usize / 8),
+    }
+}
+
+/// The bytes between two values of an object: the separator, the name and the colon.
+#[derive(Debug, Default)]
+pub struct Lead {
+    bytes: Vec<u8>,
+    /// The first 32 of them, and 0xFF for each.
+    first: [u8; 32],
+    mask: [u8; 32],
+}
+
+impl Lead {
+    /// Expects these bytes.
+    pub fn set(&mut self, bytes: &[u8]) {
+        let length = bytes.len().min(self.first.len());
+        self.first[..length].copy_from_slice(&bytes[..length]);
+        self.mask = [0; 32];
+        self.mask[..length].fill(0xFF);
+        bytes.clone_into(&mut self.bytes);
+    }
+
+    /// Returns the number of the bytes, if `rest` begins with them.
+    #[inline]
+    pub(crate) fn length_in(&self, rest: &[u8]) -> Option<usize> {
+        let is_next = match rest.first_chunk::<32>() {
+            // The compiler makes a few vector instructions of this.
+            Some(next) if self.bytes.len() <= next.len() => {
+                (0..next.len()).fold(0, |differs, at| differs | ((next[at] ^ self.first[at]) & self.mask[at])) == 0
+            }
+            _ => rest.starts_with(&self.bytes),
+        };
+        is_next.then_some(self.bytes.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_first_quote_or_backslash_is_found(text in r#"[!#\[\]a\x00é]{0,40}["\\]?[!#"\\]{0,20}"#) {
+            prop_assert_eq!(quote_or_backslash(text.as_bytes()), text.find(['"', '\\']));
+        }
+
+        #[test]
+        fn a_lead_is_found_only_if_it_is_next(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
+            let mut known = Lead::default();
+            known.set(before.as_bytes());
+            known.set(lead.as_bytes());
+            prop_assert_eq!(known.length_in(text.as_bytes()), text.starts_with(&lead).then_some(lead.len()));
+        }
+    }
+}

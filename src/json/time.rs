@@ -1,0 +1,148 @@
+//! Writes dates, times and durations as strings in ISO 8601, and finds the unit that a number since 1970 suggests.
+
+use std::ops::Range;
+
+use crate::write::{Style, integer};
+
+/// The seconds since 1970 that look like a time: from 2001 to 2103.
+pub const SECONDS: Range<i64> = 1_000_000_001..4_200_000_000;
+
+/// The days that are written: the years from -262,143 to 262,142, which most date libraries read.
+const DAYS: Range<i64> = -96_465_292..95_026_237;
+const DAY: i64 = 86_400;
+
+/// Returns the unit in which a number since 1970 looks like a time, and how many of it a second has.
+pub fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
+    let units = [("seconds", 1), ("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
+    units.into_iter().find(|(_, per_second)| SECONDS.contains(&(number / per_second)))
+}
+
+/// Appends the date of a day since 1970. Returns `None` if it is outside of the calendar.
+pub fn date(days: i64, out: &mut Vec<u8>) -> Option<()> {
+    out.push(b'"');
+    put_date(days, out)?;
+    out.push(b'"');
+    Some(())
+}
+
+/// Appends a time since 1970. Returns `None` if it is outside of the calendar.
+pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mut Vec<u8>) -> Option<()> {
+    out.push(b'"');
+    put_date(seconds.div_euclid(DAY), out)?;
+    out.push(b'T');
+    put_time(seconds.rem_euclid(DAY), nanos, style, out);
+    out.extend_from_slice(if is_utc { b"Z\"" } else { b"\"" });
+    Some(())
+}
+
+/// Appends a time of day. Returns `None` if it is not within a day.
+pub fn time_of_day((seconds, nanos): (i64, u32), style: Style, out: &mut Vec<u8>) -> Option<()> {
+    (0..DAY).contains(&seconds).then(|| {
+        out.push(b'"');
+        put_time(seconds, nanos, style, out);
+        out.push(b'"');
+    })
+}
+
+/// Appends a date or time that is in ISO 8601 already, with as many digits after the seconds as [`moment`] writes.
+pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
+    let (start, rest) = text.split_once('.').unwrap_or((text, ""));
+    let (digits, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+    out.push(b'"');
+    out.extend_from_slice(start.as_bytes());
+    let nanos = digits.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
+    put_fraction(nanos, style, out);
+    out.extend_from_slice(zone.as_bytes());
+    out.push(b'"');
+}
+
+/// Appends a duration in seconds: `PT1.5S`.
+pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
+    if nanos == 0 && style == Style::Arrow {
+        return out.extend_from_slice(b"\"P0D\"");
+    }
+    out.extend_from_slice(if nanos < 0 { b"\"-PT" } else { b"\"PT" });
+    integer((nanos / 1_000_000_000).abs(), out);
+    let fraction = (nanos % 1_000_000_000).abs();
+    if fraction > 0 {
+        out.push(b'.');
+        padded::<9>(fraction as i64, out);
+        while out.pop_if(|digit| *digit == b'0').is_some() {}
+    }
+    out.extend_from_slice(b"S\"");
+}
+
+fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
+    // The calendar repeats every 400 years. Counted from March, the leap day is the last one of its year.
+    let days = DAYS.contains(&days).then_some(days + 719_468)?;
+    let (cycle, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    match cycle * 400 + year + i64::from(month >= 10) {
+        year @ 0..=9_999 => padded::<4>(year, out),
+        year => out.extend_from_slice(format!("{year:+05}").as_bytes()),
+    }
+    for part in [(month + 2) % 12 + 1, day - (153 * month + 2) / 5 + 1] {
+        out.push(b'-');
+        padded::<2>(part, out);
+    }
+    Some(())
+}
+
+fn put_time(seconds: i64, nanos: u32, style: Style, out: &mut Vec<u8>) {
+    padded::<2>(seconds / 3_600, out);
+    for part in [seconds / 60 % 60, seconds % 60] {
+        out.push(b':');
+        padded::<2>(part, out);
+    }
+    put_fraction(nanos, style, out);
+}
+
+/// Appends three, six or nine digits, as many as the fraction needs.
+fn put_fraction(nanos: u32, style: Style, out: &mut Vec<u8>) {
+    if nanos > 0 {
+        out.push(b'.');
+        padded::<9>(nanos.into(), out);
+        let has_millis = nanos.is_multiple_of(1_000_000) && style != Style::Python;
+        let zeros = 3 * (usize::from(has_millis) + usize::from(nanos.is_multiple_of(1_000)));
+        out.truncate(out.len() - zeros);
+    }
+}
+
+fn padded<const DIGITS: usize>(mut number: i64, out: &mut Vec<u8>) {
+    let mut digits = [b'0'; DIGITS];
+    for digit in digits.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    out.extend_from_slice(&digits);
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::{DateTime, SecondsFormat, TimeDelta};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn times_are_written_as_chrono_writes_them(
+            seconds in prop_oneof![
+                -9_000_000_000_000..9_000_000_000_000i64,
+                -9_000_000_000..9_000_000_000i64,
+                prop::sample::select(vec![0, DAYS.start * DAY - 1, DAYS.start * DAY, DAYS.end * DAY - 1, DAYS.end * DAY]),
+            ],
+            (nanos, unit) in (0..1_000_000_000u32, 0..10u32),
+        ) {
+            let (nanos, mut out) = (nanos - nanos % 10u32.pow(unit), Vec::new());
+            let own = moment((seconds, nanos), true, Style::Arrow, &mut out).map(|()| String::from_utf8(out).unwrap());
+            let theirs = DateTime::from_timestamp(seconds, nanos).map(|it| it.to_rfc3339_opts(SecondsFormat::AutoSi, true));
+            prop_assert_eq!(own, theirs.map(|text| format!("\"{text}\"")));
+            let mut out = Vec::new();
+            duration(i128::from(seconds) * 1_000_000_000 + i128::from(nanos), Style::Arrow, &mut out);
+            prop_assert_eq!(String::from_utf8(out).unwrap(), format!("\"{}\"", TimeDelta::new(seconds, nanos).unwrap()));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The type of a JSON value, and the rule for two types in one column. Scans and Iceberg tables differ only in their answer
+//! to a conflict: text, or a second column.
+
+use crate::number;
+
+/// The type of a value, or of a column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Type {
+    /// Null, or the items of an empty list.
+    #[default]
+    Unknown,
+    /// `true` or `false`.
+    Boolean,
+    /// An int64 that a double holds too.
+    Small,
+    /// Any other int64.
+    Long,
+    /// A uint64 that is no int64.
+    Unsigned,
+    /// A double, written with a point or an exponent.
+    Double,
+    /// A string.
+    Text,
+    /// A list.
+    List,
+    /// An object.
+    Object,
+    /// A value that only its own text holds, such as a number with too many digits.
+    Json,
+    /// The type of a column that no JSON value has.
+    Other,
+}
+
+impl Type {
+    /// Returns the type of a value that a [`Reader`](crate::Reader) has skipped; `None` for a malformed number.
+    #[inline]
+    pub fn of(value: &[u8]) -> Option<Type> {
+        Some(match value.first()? {
+            b'"' => Type::Text,
+            b'{' => Type::Object,
+            b'[' => Type::List,
+            b'n' => Type::Unknown,
+            b't' | b'f' => Type::Boolean,
+            _ if !number::is_number(value) => return number::not_finite(value).map(|_| Type::Double),
+            _ if value.iter().any(|byte| matches!(byte, b'.' | b'e' | b'E')) => {
+                number::exact(value).map_or(Type::Json, |_| Type::Double)
+            }
+            _ => number::integer(value).map_or(Type::Json, Type::of_integer),
+        })
+    }
+
+    /// Returns the type of an integer.
+    #[inline]
+    pub fn of_integer(number: i128) -> Type {
+        match i64::try_from(number) {
+            Ok(own) if own.unsigned_abs() <= 1 << 53 || own as f64 as i128 == number => Type::Small,
+            Ok(_) => Type::Long,
+            Err(_) if u64::try_from(number).is_ok() => Type::Unsigned,
+            Err(_) => Type::Json,
+        }
+    }
+
+    /// Returns the type that holds the values of both exactly; `None` if they conflict.
+    #[inline]
+    pub fn join(self, other: Type) -> Option<Type> {
+        use Type::{Double, Long, Small, Unknown, Unsigned};
+        match (self, other) {
+            _ if self == other => Some(self),
+            (Unknown, _) | (Small, Long | Unsigned | Double) | (Long, Unsigned) => Some(other),
+            (_, Unknown) | (Long | Unsigned | Double, Small) | (Unsigned, Long) => Some(self),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Type::{self, *};
+
+    #[test]
+    fn a_join_depends_neither_on_the_order_nor_on_repetitions() {
+        let all = [Unknown, Boolean, Small, Long, Unsigned, Double, Text, List, Object, Json, Other];
+        for a in all {
+            assert_eq!((a.join(a), a.join(Unknown)), (Some(a), Some(a)));
+            for (b, c) in all.into_iter().flat_map(|b| all.map(|c| (b, c))) {
+                assert_eq!(a.join(b), b.join(a));
+                assert_eq!(
+                    a.join(b).and_then(|ab| ab.join(c)),
+                    b.join(c).and_then(|bc| a.join(bc)),
+                    "{a:?} {b:?} {c:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_number_has_the_first_type_that_holds_it() {
+        for (text, expected) in [
+            ("-7", Some(Small)),
+            ("9007199254740993", Some(Long)),
+            ("9223372036854775807", Some(Long)),
+            ("9223372036854775808", Some(Unsigned)),
+            ("18446744073709551616", Some(Json)),
+            ("2.0", Some(Double)),
+            ("-Infinity", Some(Double)),
+            ("1234.123456789012345678", Some(Json)),
+            ("007", None),
+        ] {
+            assert_eq!(Type::of(text.as_bytes()), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Reads JSON as the objects that Python's `json.loads` returns.
+
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyList, PyString};
+use strandline_json::{MAX_DEPTH, Reader, Strictness, number};
+
+/// How many names are kept, and the largest length of one.
+const NAMES: usize = 1024;
+const LONGEST: usize = 64;
+
+/// Recent names of fields, by their hash. Records repeat their names, and a string that is used again knows its own hash.
+type Names = [Option<(Box<[u8]>, Py<PyString>)>; NAMES];
+
+static RECENT: Mutex<Names> = Mutex::new([const { None }; NAMES]);
+
+/// Returns the objects of a text in UTF-8; `None` if it is invalid, has half of a surrogate pair, or is very deep.
+pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
+    // The garbage collector may run code that reads too, or that lets another thread run.
+    let (mut json, mut names) = (Reader::with(text, Strictness::Python), RECENT.try_lock());
+    value(py, &mut json, &mut names.as_deref_mut(), 0).filter(|_| json.end().is_some())
+}
+
+fn value<'py>(
+    py: Python<'py>,
+    json: &mut Reader<'_>,
+    names: &mut Option<&mut Names>,
+    depth: usize,
+) -> Option<Bound<'py, PyAny>> {
+    Some(match json.peek().filter(|_| depth <= MAX_DEPTH)? {
+        b'"' => PyString::from_bytes(py, &json.string()?).ok()?.into_any(),
+        b'{' => {
+            let (fields, mut has_more) = (PyDict::new(py), json.open(b'}')?);
+            while has_more {
+                let name = name(py, &json.name()?, names)?;
+                fields.set_item(name, value(py, json, names, depth + 1)?).ok()?;
+                has_more = json.more(b'}')?;
+            }
+            fields.into_any()
+        }
+        b'[' => {
+            let (items, mut has_more) = (PyList::empty(py), json.open(b']')?);
+            while has_more {
+                items.append(value(py, json, names, depth + 1)?).ok()?;
+                has_more = json.more(b']')?;
+            }
+            items.into_any()
+        }
+        b'n' => json.literal(b"null").map(|()| py.None().into_bound(py))?,
+        b't' => json.literal(b"true").map(|()| PyBool::new(py, true).to_owned().into_any())?,
+        b'f' => json.literal(b"false").map(|()| PyBool::new(py, false).to_owned().into_any())?,
+        _ => match json.short_integer() {
+            Some(number) => PyInt::new(py, number).into_any(),
+            None => other_number(py, json.number()?)?,
+        },
+    })
+}
+
+fn other_number<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
+    if text.iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9')) {
+        return match number::integer(text).and_then(|number| i64::try_from(number).ok()) {
+            Some(number) => Some(PyInt::new(py, number).into_any()),
+            None => py.get_type::<PyInt>().call1((str::from_utf8(text).ok()?,)).ok(),
+        };
+    }
+    let double = number::nearest(text).or_else(|| str::from_utf8(text).ok()?.parse().ok())?;
+    Some(PyFloat::new(py, double).into_any())
+}
+
+#[inline]
+fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Option<Bound<'py, PyString>> {
+    let Some(names) = names.as_mut().filter(|_| text.len() <= LONGEST) else {
+        return PyString::from_bytes(py, text).ok();
+    };
+    let hash = text.iter().fold(0usize, |hash, byte| hash.wrapping_mul(33).wrapping_add(usize::from(*byte)));
+    match &mut names[hash % NAMES] {
+        Some((known, name)) if **known == *text => Some(name.bind(py).clone()),
+        recent => {
+            let name = PyString::from_bytes(py, text).ok()?;
+            *recent = Some((text.into(), name.clone().unbind()));
+            Some(name)
+        }
+    }
+}
