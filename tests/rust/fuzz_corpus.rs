@@ -189,6 +189,14 @@ fn json() -> BTreeMap<String, Vec<u8>> {
     seeds
 }
 
+/// The seeds of the target `text`.
+const TEXTS: [(&str, &str); 4] = [
+    ("nested", r#"{"a":[1,-2.5e-7,{"b":null}],"c":true}"#),
+    ("lenient", "[NaN, -Infinity, 007,]"),
+    ("string", r#""a\n\u00e9\ud83d\ude00\ud83d""#),
+    ("double", "0.33333333333333331483"),
+];
+
 /// Whether a seed of `json` is whole values.
 fn is_json(mut bytes: &[u8]) -> Result<(), String> {
     bytes = bytes.get(4..).ok_or("it has no values")?;
@@ -209,6 +217,7 @@ fn seeds() -> Corpus {
     let streams = streams::streams(&corpus["request"]);
     corpus.insert("broker", streams);
     corpus.insert("json", json());
+    corpus.insert("text", TEXTS.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect());
     // All of them were found: what they say is known to the target only.
     corpus.insert("table", BTreeMap::new());
     corpus
@@ -259,6 +268,9 @@ fn is_read(target: &str, bytes: &[u8]) -> Result<(), String> {
         "file" => log_files::is_file(bytes)?,
         "partition" => log_files::is_partition(bytes)?,
         "json" => is_json(bytes)?,
+        "text" => {
+            strandline_json::check(bytes, strandline_json::Strictness::Lenient).map_err(|error| error.to_string())?
+        }
         _ => return Err("there is no such target".to_owned()),
     }
     Ok(())

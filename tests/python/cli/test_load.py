@@ -140,7 +140,7 @@ def test_json_lines_and_parquet_are_loaded(load: Load, topic: sl.Topic, tmp_path
         (
             "a.jsonl",
             b'{"a":1}\n\n{"a":1,}\n',
-            "a.jsonl: line 3 is not a JSON object: key must be a string at character 8",
+            "a.jsonl: line 3 is not a JSON object: a name in double quotes is missing at character 8",
         ),
         ("a.jsonl", b"[1]\n", "a.jsonl: line 1 is not a JSON object: it is 1, not an object"),
         ("a.json", b'[{"a":1}', "a.json: the list that begins in line 1 has no end"),

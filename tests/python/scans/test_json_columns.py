@@ -314,5 +314,4 @@ def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Clus
     assert topic.scan(2000, value="json", columns=["rare"]).to_polars()["rare"].null_count() == 2000
     with pytest.raises(ValueError, match=r'no column "other".*rare'):
         topic.scan(value="json", columns=["other"])
-    with pytest.warns(UserWarning, match=r"rare \(1 record\)"):
-        scan.to_duckdb().filter("a = 1").fetchall()
+    assert scan.to_duckdb().sum("rare").fetchall() == [(5,)]

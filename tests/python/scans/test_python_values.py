@@ -89,7 +89,7 @@ def test_dicts_keep_nan_and_infinity(cluster: sl.Cluster, topic: sl.Topic, produ
     assert [message.value for message in KafkaTopic(topic.name, cluster).messages()] == [
         b'{"a":NaN}',
         b'{"a":Infinity}',
-        b'{"a":1.0}',
+        b'{"a":1}',
     ]
 
 

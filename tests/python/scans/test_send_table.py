@@ -269,7 +269,7 @@ def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
 @pytest.mark.parametrize(
     "make",
     [
-        pd.DataFrame,
+        lambda rows: pa.Table.from_pylist(rows).to_pandas(types_mapper=pd.ArrowDtype),
         pl.DataFrame,
         pa.Table.from_pylist,
         pa.RecordBatch.from_pylist,

@@ -12,6 +12,7 @@ mod response;
 mod schema;
 mod security;
 mod table;
+mod text;
 
 /// Checks one input.
 pub type Target = fn(&[u8]);
@@ -31,6 +32,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("response", response::run),
     ("schema", schema::parse),
     ("table", table::run),
+    ("text", text::run),
     ("token", security::token),
     ("value", schema::decode),
 ];

@@ -1,0 +1,205 @@
+"""Each way to send or read rows gives the same names, times and values, or reports the difference once."""
+
+import datetime as dt
+import json
+import random
+import warnings
+from collections.abc import Callable
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import strandline as sl
+from strandline import _reading
+from support.schemas import seeds
+
+pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+
+#: The ways to read a whole scan as the cells of its column `a`.
+READERS: dict[str, Callable[[sl.Scan], list[Any]]] = {
+    "pyarrow": lambda scan: scan.to_pyarrow()["a"].to_pylist(),
+    "pandas": lambda scan: scan.to_pandas()["a"].tolist(),
+    "polars": lambda scan: scan.to_polars()["a"].to_list(),
+    "lazy": lambda scan: scan.scan_polars().collect()["a"].to_list(),
+    "duckdb": lambda scan: [cell for (cell,) in scan.to_duckdb().select("a").fetchall()],
+    "splits": lambda scan: [cell for part in scan.splits(2) for cell in part.to_pyarrow()["a"].to_pylist()],
+}
+NUMBERS = ["7", "2.5", "-1", "9007199254740993", "18446744073709551615", "1234.123456789012345678", "1e400", "0.1"]
+
+
+@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.soak
+def test_each_reader_returns_an_odd_value_exactly(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+    dice = random.Random(seed)
+    texts = [dice.choice(NUMBERS[:3])] * 1_300
+    texts[dice.randrange(340, 480)] = NUMBERS[(seed + 1) % len(NUMBERS)]
+    producer.send_table(topic.name, pa.table({"v": [f'{{"a":{text}}}' for text in texts]}), value="v")
+    for name, read in READERS.items():
+        cells = read(topic.scan(value="json", errors=dice.choice(["raise", "null"])))
+        assert [Decimal(str(cell)) for cell in cells] == [Decimal(text) for text in texts], name
+
+
+def test_a_late_value_does_not_become_null_in_silence(
+    topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    producer.send_table(topic.name, [{"a": 2.5 if row == 400 else 1} for row in range(1_300)])
+    with pytest.warns(UserWarning, match="values of a are read as null.*give a schema"):
+        pa.table(topic.scan(value="json", errors="null"))
+    monkeypatch.setattr(_reading, "_CHECKED_BYTES", 1_000)
+    for errors in ("raise", "null"):
+        for name in ("lazy", "duckdb"):
+            with pytest.raises(Exception, match="give a schema"):
+                READERS[name](topic.scan(value="json", errors=errors))
+
+
+@pytest.mark.parametrize(
+    "make",
+    [lambda n: {f"id{n % 900}": 1}, lambda n: [{f"id{n % 900}": 1}], lambda n: {f"a{n % 29}": {f"b{n % 31}": 1}}],
+    ids=["object", "list", "nested"],
+)
+def test_a_table_is_not_much_larger_than_its_records(topic: sl.Topic, producer: sl.Producer, make: Any) -> None:
+    rows = [{"a": make(number)} for number in range(6_000)]
+    producer.send_table(topic.name, rows)
+    table = topic.to_pyarrow(value="json", columns=["a"])
+    assert table.nbytes < 32 * len(json.dumps(rows))
+    cell = table["a"][0].as_py()
+    assert (json.loads(cell) if isinstance(cell, str) else [*map(json.loads, cell)]) == make(0)
+
+
+@pytest.mark.parametrize("holder", [list, pd.DataFrame, pl.DataFrame])
+def test_each_row_is_written_or_logged(
+    topic: sl.Topic, producer: sl.Producer, caplog: pytest.LogCaptureFixture, holder: Any
+) -> None:
+    rows = [{"v": "x" * (2_000_000 if row == 3 else row), "p": 7 if row % 4 == 1 else 0} for row in range(10)]
+    sent = producer.send_table(topic.name, holder(rows), partition="p")
+    producer.flush()
+    written = topic.to_pyarrow(value="json")["v"].to_pylist()
+    assert written == [row["v"] for at, row in enumerate(rows) if at not in dict(sent.failed)]
+    [logged] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert f"{len(rows) - len(written)} records were not written" in logged
+
+
+@pytest.mark.parametrize("unit", ["us", "ns"])
+def test_the_digits_of_a_time_are_sent_or_reported(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
+    whole = pd.Timestamp.now("UTC").floor("ms").as_unit(unit)
+    frame = pd.DataFrame({"at": [whole, whole + pd.Timedelta(1, unit)], "n": 1})
+    producer.send_table(topic.name, frame[:1], timestamp="at")
+    producer.send_table(topic.name, frame, timestamp="at", value=["at", "n"])
+    for holder in (frame, frame.to_dict("records"), pl.from_pandas(frame)):
+        with pytest.warns(UserWarning, match='"at" has fractions of a millisecond') as warned:
+            producer.send_table(topic.name, holder, timestamp="at")
+        assert len(warned) == 1
+
+
+@pytest.mark.parametrize("name", ["partition", "offset", "timestamp", "key", "headers"])
+def test_a_copy_has_the_names_of_the_original(
+    new_topic: Callable[..., sl.Topic], producer: sl.Producer, name: str
+) -> None:
+    topic, copy = new_topic(), new_topic()
+    producer.send(topic.name, {name: 1, "a": 2}).result()
+    scan = topic.scan(value="json")
+    for holder in (scan, scan.to_pandas(), scan.to_polars(), scan.to_duckdb(), scan.to_pyarrow().to_pylist()):
+        producer.send_table(copy.name, holder, value=[f"value.{name}", "a"])
+    assert copy.to_pyarrow()["value"].to_pylist() == topic.to_pyarrow()["value"].to_pylist() * 5
+
+
+@pytest.mark.parametrize(("unit", "zone"), [("s", None), ("ms", "UTC"), ("us", None), ("ns", "Asia/Tokyo")])
+def test_a_number_in_another_unit_warns_on_each_path(
+    topic: sl.Topic, put: Callable[..., None], unit: str, zone: Any
+) -> None:
+    put({"a": 1_700_000_000_000})
+    options: dict[str, Any] = {"value": "json", "schema": pa.schema({"a": pa.timestamp(unit, zone)})}
+
+    def follow(_: sl.Scan) -> object:
+        with topic.stream(0, max_wait=0, **options) as stream:
+            return next(stream)
+
+    for read in (sl.Scan.to_pyarrow, sl.Scan.to_polars, sl.Scan.to_pandas, pa.table, follow):
+        with warnings.catch_warnings(record=True) as warned:
+            warnings.simplefilter("always")
+            read(topic.scan(**options))
+        assert ["look like milliseconds" in str(it.message) for it in warned] == [True] * (unit != "ms")
+
+
+@pytest.mark.parametrize("factor", [1, 10**6, 10**9])
+def test_a_timestamp_in_another_unit_warns_on_each_path(
+    new_topic: Callable[..., sl.Topic], producer: sl.Producer, factor: int
+) -> None:
+    topic, number = new_topic(retention_ms=-1, message_timestamp_type="LogAppendTime"), 1_700_000_000 * factor
+    paths: list[Callable[[], object]] = [
+        lambda: producer.send(topic.name, "v", timestamp=number),
+        lambda: producer.send_table(topic.name, [{"at": number, "v": 1}], timestamp="at"),
+        lambda: topic.scan().since(number),
+    ]
+    for path in paths:
+        with pytest.warns(UserWarning, match="is read as milliseconds"):
+            path()
+
+
+#: Types of a schema, each with two values in JSON.
+TYPES = [
+    (pa.int64(), [1, 2]),
+    (pa.int8(), [1, None]),
+    (pa.float64(), [0.5, 1.5]),
+    (pa.bool_(), [True, False]),
+    (pa.string_view(), ["a", "b"]),
+    (pa.timestamp("ms", "UTC"), ["2026-01-01", "2026-01-02"]),
+    (pa.duration("s"), ["PT1S", "PT2S"]),
+    (pa.decimal128(9, 2), [1, 2.5]),
+    (pa.dictionary(pa.uint32(), pa.string_view()), ["a", "b"]),
+    (pa.large_list(pa.string_view()), [["a"], None]),
+    (pa.map_(pa.string(), pa.list_(pa.struct([]))), [{"a": [{}]}, None]),
+    (pa.struct({"none": pa.struct([]), "at": pa.list_(pa.timestamp("ms"))}), [{"none": {}, "at": [0]}, None]),
+]
+
+
+@pytest.fixture(scope="module")
+def typed(cluster: sl.Cluster) -> sl.Scan:
+    """A scan with a column `id`, and one of each type."""
+    with cluster.producer() as producer:
+        rows = [
+            {"id": row % 50} | {f"c{at}": own[row % 2] for at, (_, own) in enumerate(TYPES)} for row in range(1_100)
+        ]
+        producer.send_table("typed", rows)
+    schema = pa.schema({"id": pa.int64()} | {f"c{at}": kind for at, (kind, _) in enumerate(TYPES)})
+    return cluster.topic("typed").scan(value="json", key="utf8", schema=schema, batch_rows=500)
+
+
+@pytest.mark.parametrize("options", [{}, {"types_mapper": pd.ArrowDtype}], ids=["numpy", "arrow"])
+def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: dict[str, Any]) -> None:
+    frame = typed.to_pandas(**options)
+    for name in ["offset", "timestamp", *(f"c{at}" for at in range(8))]:
+        frame.loc[1, name] = frame[name][0]
+        assert (frame[name] == frame[name][0])[1], name
+    assert len(frame.sort_values(["c4", "key"]).query("c4 == 'b'")) == 549
+
+
+def test_parquet_has_text_for_objects_without_fields(typed: sl.Scan, tmp_path: Path) -> None:
+    assert typed.write_parquet(tmp_path / "file") == 1_100
+    read, expected = pq.read_table(tmp_path / "file").to_pylist(), typed.to_pyarrow().to_pylist()
+    assert repr(read).replace("'{}'", "{}") == repr(expected)
+
+
+def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> None:
+    from distributed import Client
+
+    frame = typed.to_dask(2)
+    options = {"processes": False, "n_workers": 1, "protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": None}
+    with Client(**options, local_directory=tmp_path):
+        shuffled = frame.shuffle("id").compute().sort_values("offset", ignore_index=True)
+        assert frame.set_index("c5")["id"].resample("1D").count().compute().tolist() == [550, 550]
+        pd.testing.assert_frame_equal(shuffled, frame.compute().reset_index(drop=True))
+
+
+def test_a_time_that_python_lacks_is_text_in_pandas(topic: sl.Topic, put: Callable[..., None]) -> None:
+    put({"day": 146_097 * 100, "times": ["00:00:00.000000001"], "fine": 0})
+    schema = pa.schema({"day": pa.date32(), "times": pa.list_(pa.time64("ns")), "fine": pa.date32()})
+    with pytest.warns(UserWarning, match="its dates and times as text"):
+        [row] = topic.to_pandas(value="json", schema=schema).to_dict("records")
+    assert (row["day"], [*row["times"]], row["fine"]) == ("41970-01-01", ["00:00:00.000000001"], dt.date(1970, 1, 1))

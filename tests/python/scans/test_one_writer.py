@@ -1,0 +1,144 @@
+"""A value is written by its own type, whatever holds it and whatever is in other rows. Keys keep their bytes."""
+
+import datetime as dt
+import json
+import math
+import random
+import struct
+import uuid
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import duckdb
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.random_json import random_object
+from support.schemas import seeds
+
+EPOCH = dt.datetime(1970, 1, 1)
+ZONE = dt.timezone(dt.timedelta(hours=2))
+
+
+def micros(dice: random.Random) -> dt.timedelta:
+    return dt.timedelta(microseconds=dice.randrange(-(10**9), 10**9) * 10 ** dice.randrange(7) * dice.randrange(2))
+
+
+def double(dice: random.Random) -> float:
+    number = dice.choice([struct.unpack("d", dice.randbytes(8))[0], dice.random() * 10.0 ** dice.randint(-9, 20)])
+    return float(number) if math.isfinite(number) else 0.0
+
+
+#: Each makes values that all libraries hold in a column of one type.
+KINDS: dict[str, Callable[[random.Random], Any]] = {
+    "integer": lambda dice: dice.randrange(-(2**63) + 1, 2**63) >> dice.randrange(64),
+    "double": double,
+    "text": lambda dice: "".join(dice.choices('a"\\\n\x01\x7fä漢', k=dice.randrange(40))),
+    "boolean": lambda dice: dice.random() < 0.5,
+    "bytes": lambda dice: dice.randbytes(dice.randrange(3)),
+    "decimal": lambda dice: Decimal(dice.choice([0, dice.randrange(10**20)])).scaleb(-8),
+    "date": lambda dice: dt.date.fromordinal(dice.randint(1, 3_000_000)),
+    "time": lambda dice: (EPOCH + micros(dice)).time(),
+    "local": lambda dice: EPOCH + micros(dice),
+    "moment": lambda dice: (EPOCH + micros(dice)).replace(tzinfo=ZONE),
+    "nested": lambda dice: {"at": [EPOCH + micros(dice)], "x": double(dice)},
+    "duration": micros,
+}
+
+
+def values(topic: sl.Topic, part: str = "value") -> list[bytes]:
+    return list(topic.to_pyarrow()[part].to_pylist())
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.soak
+def test_each_holder_gives_the_same_bytes(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+    dice = random.Random(seed)
+    rows = [{name: make(dice) for name, make in KINDS.items()} for _ in range(100)]
+    table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.timezone.utc)} for row in rows])
+    for row in rows:
+        producer.send(topic.name, row)
+    holders = [rows, table, pd.DataFrame(rows), pd.DataFrame(rows, dtype=object), pl.from_arrow(table)]
+    for holder in holders:
+        producer.send_table(topic.name, holder)
+    written = values(topic)
+    assert written[100:] == written[:100] * len(holders)
+    # DuckDB has intervals instead of durations.
+    producer.send_table(topic.name, duckdb.from_arrow(table.drop_columns("duration")))
+    assert values(topic)[-100:] == [value.rpartition(b',"duration"')[0] + b"}" for value in written[:100]]
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.soak
+def test_objects_are_written_and_read_as_by_python(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+    dice = random.Random(seed)
+    rows = [{"any": random_object(dice, 3), "x": dice.choice([double(dice), 1, math.inf])} for _ in range(300)]
+    producer.send_table(topic.name, rows, allow_nan=True)
+    producer.send_table(topic.name, pd.DataFrame(rows, dtype=object), allow_nan=True)
+    expected = [json.dumps(row, ensure_ascii=False, separators=(",", ":")).encode() for row in rows]
+    assert values(topic) == expected * 2
+    odd = [
+        b"-0",
+        b"1e400",
+        b"[-0.0, NaN]",
+        b'"\\ud83d"',
+        b'{"a":1,"a":2}',
+        "[1]".encode("utf-16"),
+        b"[" * 400 + b"]" * 400,
+    ]
+    for text in [*expected, *odd, *(json.dumps(row, indent=1).encode() for row in rows)]:
+        assert repr(sl.Message("t", 0, 0, value=text).json()) == repr(json.loads(text))
+    for text in (b"[1,]", b"007", b'"\n"', b'"\xff"', b"{} {}", b""):
+        with pytest.raises(ValueError, match="is not JSON"):
+            sl.Message("t", 0, 0, value=text).json()
+
+
+@pytest.mark.parametrize(
+    ("cell", "of_send", "of_table", "in_value"),
+    [
+        (1e16, "1e+16", "1.0e16", "1e+16"),
+        (12345678901.5, "12345678901.5", "1.23456789015e10", "12345678901.5"),
+        (1.5e-5, "1.5e-05", "0.000015", "1.5e-05"),
+        (np.float32(1.1), "1.1", "1.1", "1.1"),
+        (Decimal("0E-8"), "0E-8", "0.00000000", "0.00000000"),
+        (dt.timedelta(0), '"PT0S"', '"P0D"', '"PT0S"'),
+        (dt.time(1, 0, 0, 500_000), '"01:00:00.500000"', '"01:00:00.500"', '"01:00:00.500"'),
+        (uuid.UUID(int=7), *['"00000000-0000-0000-0000-000000000007"'] * 3),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:key. field")
+def test_each_way_to_send_a_key_keeps_its_bytes(
+    topic: sl.Topic, producer: sl.Producer, cell: object, of_send: str, of_table: str, in_value: str
+) -> None:
+    producer.send(topic.name, {"v": cell}, key={"k": cell})
+    producer.send_table(topic.name, [{"k": cell, "v": cell}], key=["k"])
+    assert values(topic, "key") == [f'{{"k":{text}}}'.encode() for text in (of_send, of_table)]
+    assert values(topic) == [f'{{"v":{in_value}}}'.encode()] * 2
+
+
+def test_an_object_within_itself_is_refused(topic: sl.Topic, producer: sl.Producer) -> None:
+    items: list[object] = []
+    items.append(items)
+    with pytest.raises(RecursionError, match="contains itself"):
+        producer.send(topic.name, items)
+
+
+def test_nan_of_pandas_is_written_if_it_is_allowed(topic: sl.Topic, producer: sl.Producer) -> None:
+    frame = pd.DataFrame({"x": [math.nan], "missing": pd.array([None], "Float64"), "list": [np.float32([1.1, "nan"])]})
+    for allow_nan in (True, False):
+        producer.send_table(topic.name, frame, allow_nan=allow_nan)
+    assert values(topic) == [b'{"x":%s,"missing":null,"list":[1.1,%s]}' % (it, it) for it in (b"NaN", b"null")]
+
+
+def test_headers_are_the_same_in_each_form(topic: sl.Topic, producer: sl.Producer) -> None:
+    header = {"key": "a", "value": b"x"}
+    rows = [{"h": cell, "v": 1} for cell in ({"a": "x"}, [("a", b"x")], [header], None)]
+    for holder in (rows, pd.DataFrame(rows)):
+        producer.send_table(topic.name, holder, headers="h")
+    producer.send_table(topic.name, topic.to_pandas(), value="value", headers="headers")
+    assert topic.to_pyarrow()["headers"].to_pylist() == [[header], [header], [header], []] * 4

@@ -1,0 +1,144 @@
+"""Python's objects are written by their own types and those of their fields, whatever is in other rows."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import math
+import random
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import duckdb
+import fastavro
+import numpy as np
+import pandas as pd
+import polars as pl
+import pytest
+from google.protobuf import json_format
+
+from support.random_json import plain
+from support.schemas import Subject, avro, logical, record, seeds
+
+EVENTS = [record("Placed", item="long", note=("string", "none")), record("Cancelled", reason="string")]
+#: The type of each field in Avro, and values that fastavro takes for it.
+AVRO: dict[str, tuple[Any, list[Any]]] = {
+    "any": (["null", "string", "long", "boolean", "double"], [None, "5", 5, True, 0.5]),
+    "event": (EVENTS, [{"item": 1}, {"item": 2, "note": "a"}, {"reason": "late"}]),
+    "labels": ({"type": "map", "values": ["null", "long", "string"]}, [{}, {"b": 1, "a": None}, {"a": "x", "b": 2}]),
+    "ids": ({"type": "map", "values": "long"}, [{f"id{number}": number} for number in range(1_000)]),
+    "items": ({"type": "array", "items": ["long", *[it["name"] for it in EVENTS]]}, [[], [1, {"reason": ""}]]),
+    "id": (logical("string", "uuid"), [uuid.UUID(int=7)]),
+    "size": (("long", 7), [1, ...]),
+}
+PROTO = """syntax = "proto3"; message Row { map<string, Line> lines = 1; map<int32, string> names = 2; Line line = 3;
+    repeated double sizes = 4; uint64 id = 5; message Line { int64 count = 1; string note = 2; } }"""
+PROTOBUF: dict[str, list[Any]] = {
+    "lines": [{}, {"a": {"count": 1}}, {"b": {"note": "x"}}],
+    "names": [{}, {1: "a"}, ...],
+    "line": [{}, {"count": 2}, {"note": "y", "count": 3}, None],
+    "sizes": [[], [1, 0.5], [2]],
+    "id": [1, 2**64 - 1, ...],
+}
+
+
+def random_rows(seed: int, choices: dict[str, list[Any]], count: int) -> list[dict[str, Any]]:
+    """Return rows; `...` is a field that is missing."""
+    dice = random.Random(seed)
+    rows = ({name: dice.choice(own) for name, own in choices.items()} for _ in range(count))
+    return [{name: cell for name, cell in row.items() if cell is not ...} for row in rows]
+
+
+def sent(topic: Subject, form: str, *holders: Any) -> list[bytes]:
+    """Send each, and return all values of the topic without their ids."""
+    for holder in holders:
+        assert topic.producer.send_table(topic.topic, holder, value_format=form).failed == []
+    return [message.value[5:] for message in topic.messages()]
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.soak
+def test_dicts_are_written_as_by_fastavro(topic: Subject, seed: int) -> None:
+    schema = record("Row", **{name: kind for name, (kind, _) in AVRO.items()})
+    topic.register(schema)
+    rows = random_rows(seed, {name: own for name, (_, own) in AVRO.items()}, 200)
+    frame = pd.DataFrame([{"size": 7} | row for row in rows], dtype=object)
+    of_polars = pl.DataFrame([pl.Series(name, frame[name].tolist(), pl.Object) for name in frame])
+    written = sent(topic, "avro", rows, frame, of_polars, *([row] for row in rows[:10]))
+    assert written == [avro(schema, row) for row in rows * 3 + rows[:10]]
+    assert topic.latest()["version"] == 1
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.soak
+def test_dicts_are_written_as_by_google(topic: Subject, seed: int) -> None:
+    topic.register(PROTO, "PROTOBUF")
+    rows, message = random_rows(seed, PROTOBUF, 50), topic.message("Row")
+    written = sent(topic, "protobuf", rows, *([row] for row in rows[:10]))
+    assert [message.FromString(value[1:]) for value in written] == [message(**row) for row in rows + rows[:10]]
+    scan = topic.scan(columns=list(PROTOBUF))
+    again = sent(topic, "protobuf", scan.to_pandas(), scan.to_polars())
+    read = [json_format.MessageToDict(message.FromString(value[1:])) for value in again]
+    assert (read[60:], topic.latest()["version"]) == (read[:60] * 2, 1)
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
+def test_a_new_schema_has_the_types_of_all_dicts(topic: Subject, form: str) -> None:
+    rows = [{"tags": ["new"], "user": {"id": 1}}, {"tags": [], "user": {"name": "a", "id": 0.5}}]
+    later = [{"tags": [], "user": {"age": 3}}, {"tags": [], "user": {"age": 4, "name": "b"}}]
+    sent(topic, form, rows, later)
+    assert (plain(topic.rows()), topic.latest()["version"]) == (rows + later, 2)
+
+
+@pytest.mark.parametrize("form", ["avro", "protobuf"])
+def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: str) -> None:
+    columns = [[[1, "a"]], [{"a": 1}, {"a": "x"}], [{1: 2}], [1, 2.5], [np.ones((1, 1))], [2**70]]
+    sent(topic, form, *(pd.DataFrame({"x": pd.Series(cells, dtype=object)}) for cells in columns))
+    texts = ['[1,"a"]', '{"a":1}', '{"a":"x"}', '{"1":2}', "1", "2.5", "[[1.0]]", str(2**70)]
+    assert (topic.rows(), topic.latest()["version"]) == ([{"x": text} for text in texts], 1)
+
+
+def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
+    topic.register({"type": "object", "properties": {"x": {}}, "additionalProperties": False}, "JSON")
+    assert sent(topic, "json-schema", [{"x": {"a": b"\1"}}], [{"x": [2**70, "a"]}]) == [
+        b'{"x":{"a":"01"}}',
+        b'{"x":[%d,"a"]}' % 2**70,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("form", "kind", "schema"),
+    [
+        ("avro", "AVRO", record("Row", id="long", note=["null", "string"], flag=["null", "boolean"])),
+        (
+            "protobuf",
+            "PROTOBUF",
+            "message R {required int64 id = 1; optional string note = 2; optional bool flag = 3;}",
+        ),
+        (
+            "json-schema",
+            "JSON",
+            {"type": "object", "properties": {"note": {"type": "string"}, "flag": {"type": "boolean"}}},
+        ),
+    ],
+)
+def test_a_column_without_values_fits_each_optional_field(topic: Subject, form: str, kind: str, schema: Any) -> None:
+    topic.register(schema, kind)
+    text = "id,note,flag\n1,,\n"
+    relation = duckdb.sql("select 1 as id, null as note, null as flag")
+    sent(topic, form, pd.read_csv(io.StringIO(text)), pl.read_csv(text.encode()), relation)
+    assert (plain(topic.rows()), topic.latest()["version"]) == ([{"id": 1}] * 3, 1)
+    # A value after the first batch is not lost.
+    batches = pl.DataFrame({"id": 1, "note": [None, 0.5], "flag": None}).to_arrow().to_reader(1)
+    assert [row for row, _ in topic.producer.send_table(topic.topic, batches, value_format=form).failed] == [1]
+
+
+def test_nan_of_pandas_is_null_only_where_a_field_allows_that(new: Callable[[], Subject]) -> None:
+    frame, topics = pd.DataFrame({"x": [math.nan], "y": [math.nan]}), [new(), new()]
+    schema = record("Row", x="double", y=["null", "double"])
+    topics[0].register(schema)
+    topics[1].register('syntax = "proto3"; message Row { double x = 1; optional double y = 2; }', "PROTOBUF")
+    [value], _ = itertools.starmap(sent, zip(topics, ["avro", "protobuf"], [frame] * 2, strict=True))
+    read = [fastavro.schemaless_reader(io.BytesIO(value), schema), *topics[1].rows()]
+    assert repr(read) == repr([{"x": math.nan, "y": None}] * 2)
