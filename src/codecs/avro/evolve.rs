@@ -1,0 +1,178 @@
+//! Avro schemas for the columns of a frame: a first one, and the next version of a topic's.
+
+use std::collections::HashSet;
+
+use arrow_schema::{DataType, Field, TimeUnit};
+use serde_json::{Value, json};
+use strandline_registry::avro::{AvroSchema, Name};
+use strandline_registry::document::Document;
+
+use crate::avro::write::Change;
+use strandline_columns::types::flat;
+
+/// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
+/// another one, the reason is returned too.
+pub(crate) fn changed(schema: &AvroSchema, changes: &[Change]) -> Result<(String, Option<String>), String> {
+    let text = schema.text();
+    let mut value = Document::parse(text.as_bytes())?.root().clone();
+    let (taken, mut replaces) = (&mut HashSet::new(), None);
+    let mut seen = HashSet::new();
+    for Change { record, column, is_new, reason } in changes {
+        // Several columns, or several kinds of dicts, may have this record as their type.
+        if !seen.insert((record.to_string(), column.name())) {
+            continue;
+        }
+        let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
+        let fields =
+            fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: change that one"))?;
+        let mut path = record.name.clone();
+        while text.contains(&format!("\"{path}_{}", column.name())) {
+            path.push('_');
+        }
+        let new = made_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
+        match fields.iter_mut().find(|field| field["name"] == *column.name()) {
+            None => fields.push(new),
+            Some(field) if !is_new => {
+                if !widen_null(&mut field["type"], &new["type"]) {
+                    (field["type"], field["default"]) = (new["type"].clone(), Value::Null);
+                    replaces.get_or_insert_with(|| reason.clone());
+                }
+            }
+            Some(_) => {}
+        }
+    }
+    Ok((value.to_string(), replaces))
+}
+
+/// Returns the text of a schema whose values are no records, if its type null can be widened to the type in `new`.
+pub(crate) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
+    let mut value = Document::parse(schema.text().as_bytes()).ok()?.root().clone();
+    widen_null(&mut value, &or_null(new)).then(|| value.to_string())
+}
+
+/// Replaces the type null, also as that of items or of a map's values, by the union with null that `new` has at the same
+/// place. Returns whether there is one.
+fn widen_null(known: &mut Value, new: &Value) -> bool {
+    if *known == "null" || known["type"] == "null" || *known == json!(["null"]) {
+        *known = new.clone();
+        return true;
+    }
+    let Some(key) = ["items", "values"].into_iter().find(|key| !new[1][*key].is_null()) else { return false };
+    let same = match known {
+        Value::Array(branches) => branches.iter_mut().find(|branch| branch["type"] == new[1]["type"]),
+        known => Some(known),
+    };
+    same.and_then(|same| same.get_mut(key)).is_some_and(|inner| widen_null(inner, &new[1][key]))
+}
+
+/// Returns the definition of a record in the JSON of a schema.
+fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Option<&'a mut Value> {
+    if let Value::Array(branches) = value {
+        return branches.iter_mut().find_map(|branch| definition(branch, namespace, wanted));
+    }
+    if !value["fields"].is_array() {
+        let inner = value.as_object_mut()?.iter_mut().find(|(key, _)| matches!(key.as_str(), "items" | "values"));
+        return definition(inner?.1, namespace, wanted);
+    }
+    let name = Name::new(value["name"].as_str()?, value["namespace"].as_str().unwrap_or(namespace));
+    if name == *wanted {
+        return Some(value);
+    }
+    value["fields"]
+        .as_array_mut()?
+        .iter_mut()
+        .find_map(|field| definition(field.get_mut("type")?, &name.namespace, wanted))
+}
+
+fn or_null(kind: Value) -> Value {
+    if kind == "null" { kind } else { json!(["null", kind]) }
+}
+
+/// Returns the schema of these columns.
+pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
+    let taken = &mut HashSet::new();
+    if let ([field], true) = (fields, alone) {
+        return avro_type(field.data_type(), field.name(), &name.name, taken);
+    }
+    let mut schema =
+        json!({"type": "record", "name": name.name, "fields": made_fields(fields.iter().copied(), &name.name, taken)?});
+    if !name.namespace.is_empty() {
+        schema["namespace"] = name.namespace.as_str().into();
+    }
+    Ok(schema)
+}
+
+fn made_fields<'a>(
+    fields: impl Iterator<Item = &'a Field>,
+    record: &str,
+    taken: &mut HashSet<String>,
+) -> Result<Value, String> {
+    fields
+        .map(|field| {
+            let name = field.name();
+            let kind = or_null(avro_type(field.data_type(), name, record, taken)?);
+            Ok(json!({"name": name, "type": kind, "default": null}))
+        })
+        .collect()
+}
+
+/// Returns the Avro type of a column. Inner records are named by `path`, and differ from the names in `taken`.
+fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<String>) -> Result<Value, String> {
+    use DataType::*;
+    let is_name =
+        column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
+    if !is_name || column.is_empty() {
+        return Err(format!("column {column:?}: a field of Avro has letters, digits and underscores: rename it"));
+    }
+    let mut path = format!("{path}_{column}");
+    while matches!(flat(kind), Struct(_) | FixedSizeBinary(_)) && !taken.insert(path.clone()) {
+        path.push('_');
+    }
+    let logical = |kind: &str, logical: &str| json!({"type": kind, "logicalType": logical});
+    Ok(match flat(kind) {
+        Null => json!("null"),
+        Boolean => json!("boolean"),
+        Int8 | Int16 | Int32 | UInt8 | UInt16 => json!("int"),
+        Int64 | UInt32 | UInt64 => json!("long"),
+        Float16 | Float32 => json!("float"),
+        Float64 => json!("double"),
+        Utf8 | LargeUtf8 | Utf8View => json!("string"),
+        Binary | LargeBinary | BinaryView => json!("bytes"),
+        FixedSizeBinary(size) => json!({"type": "fixed", "name": path, "size": size}),
+        Date32 | Date64 => logical("int", "date"),
+        Time32(_) => logical("int", "time-millis"),
+        Time64(_) => logical("long", "time-micros"),
+        Timestamp(unit, zone) => {
+            let unit = match unit {
+                TimeUnit::Second | TimeUnit::Millisecond => "millis",
+                TimeUnit::Microsecond => "micros",
+                TimeUnit::Nanosecond => "nanos",
+            };
+            logical("long", &format!("{}timestamp-{unit}", if zone.is_some() { "" } else { "local-" }))
+        }
+        Decimal32(precision, scale)
+        | Decimal64(precision, scale)
+        | Decimal128(precision, scale)
+        | Decimal256(precision, scale)
+            if scale >= 0 =>
+        {
+            json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale})
+        }
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
+            json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path, taken)?)})
+        }
+        Map(entry, _) => match entry.data_type() {
+            Struct(pair) if pair.len() == 2 => {
+                json!({"type": "map", "values": or_null(avro_type(pair[1].data_type(), "value", &path, taken)?)})
+            }
+            _ => return Err(format!("column {column:?} is a map without pairs")),
+        },
+        Struct(fields) => {
+            let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path, taken)?;
+            json!({"type": "record", "name": path, "fields": fields})
+        }
+        other => {
+            return Err(format!("column {column:?} is {other}, which Avro does not have: cast it to text or a number"));
+        }
+    })
+}

@@ -1,0 +1,293 @@
+//! Avro values to columns.
+//!
+//! A schema is compiled once for the columns: then each value is read from its bytes straight into their cells. The
+//! writer's fields without a column are skipped.
+
+mod defaults;
+mod evolve;
+pub(crate) mod plan;
+pub(crate) mod recipe;
+mod text;
+pub(crate) mod types;
+mod write;
+
+use arrow_buffer::i256;
+use strandline_registry::avro::{AvroSchema, Kind, TypeId};
+use strandline_registry::protobuf::wire::{Reader, unzigzag};
+
+use crate::avro::plan::{Fields, Read, Top, Whole};
+use crate::budget::{Budget, STEP};
+use crate::cells::{Cells, Store};
+use crate::decoded::Decoded;
+
+/// How deep a value may contain others.
+pub(crate) const MAX_DEPTH: usize = 200;
+
+pub(crate) const CUT: &str = "it ends too early";
+pub(crate) const DEEP: &str = "its values are nested more than 200 deep";
+
+/// Reads Avro's binary format.
+pub(crate) struct Input<'a, 's> {
+    pub(crate) bytes: Reader<'a>,
+    pub(crate) schema: &'s AvroSchema,
+    pub(crate) budget: Budget,
+}
+
+impl<'a, 's> Input<'a, 's> {
+    /// Begins to read a value.
+    pub(crate) fn new(schema: &'s AvroSchema, data: &'a [u8]) -> Input<'a, 's> {
+        Input { bytes: Reader::new(data), schema, budget: Budget::of(data) }
+    }
+
+    /// Checks that the value has ended; returns by how many bytes it has grown its columns.
+    #[inline]
+    pub(crate) fn end(&self) -> Decoded<usize> {
+        if self.bytes.rest().is_empty() { self.budget.end() } else { Err("it has more bytes than its schema says") }
+    }
+
+    #[inline]
+    pub(crate) fn long(&mut self) -> Decoded<i64> {
+        self.bytes.varint().map(unzigzag).ok_or(CUT)
+    }
+
+    #[inline]
+    pub(crate) fn run(&mut self) -> Decoded<&'a [u8]> {
+        let length = usize::try_from(self.long()?).map_err(|_| "a length is negative")?;
+        self.bytes.slice(length).ok_or(CUT)
+    }
+
+    #[inline]
+    pub(crate) fn index(&mut self, count: usize) -> Decoded<usize> {
+        usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or("it has an unknown branch or symbol")
+    }
+
+    /// Calls `each` for all items of an array or a map, each of which adds `width` bytes to the columns.
+    pub(crate) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
+        loop {
+            let count = self.long()?;
+            if count < 0 {
+                // The size of the block in bytes follows.
+                self.long()?;
+            }
+            if count == 0 {
+                return Ok(());
+            }
+            let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+            self.budget.work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
+            self.budget.work(count)?;
+            self.budget.grow(count.saturating_mul(width))?;
+            for _ in 0..count {
+                each(self)?;
+            }
+        }
+    }
+
+    /// Reads a whole value into the next row of the columns, which have `row` cells before it.
+    #[inline]
+    pub(crate) fn whole(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
+        let top = match whole {
+            Whole::One(top) => top,
+            Whole::Union(branches) => &branches[self.index(branches.len())?],
+        };
+        match top {
+            Top::Record(fields) => return self.fields(fields, columns),
+            Top::Column(index, read) => self.cell(read, &mut columns[*index])?,
+            Top::Skip(id) if *id == self.schema.root() => self.bytes = Reader::new(&[]),
+            Top::Skip(id) => self.skip(*id, 0)?,
+        }
+        columns.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
+        Ok(())
+    }
+
+    /// Adds a null cell for a value that its column cannot hold.
+    #[cold]
+    fn overflow(&mut self, cells: &mut Cells) -> Decoded {
+        self.budget.overflow();
+        cells.overflow();
+        Ok(())
+    }
+
+    /// Reads the fields of a record into its columns.
+    pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
+        for field in &fields.written {
+            match field {
+                Ok((index, read)) => self.cell(read, &mut columns[*index])?,
+                Err(id) => self.skip(*id, 0)?,
+            }
+        }
+        fields.missing.iter().for_each(|index| columns[*index].push_null());
+        Ok(())
+    }
+
+    /// Reads a value into a cell.
+    pub(crate) fn cell(&mut self, read: &Read, cells: &mut Cells) -> Decoded {
+        match (read, &mut cells.store) {
+            (Read::Null, _) => {
+                cells.push_null();
+                return Ok(());
+            }
+            (Read::Union(branches), _) => {
+                let index = self.index(branches.len())?;
+                return self.cell(&branches[index], cells);
+            }
+            (Read::Integer, Store::I64(values)) => values.push(self.long()?),
+            (Read::Integer, Store::I32(values)) => {
+                values.push(i32::try_from(self.long()?).map_err(|_| "an int is too large")?);
+            }
+            (Read::Integer, Store::F64(values)) => match self.long()? {
+                number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
+                _ => return self.overflow(cells),
+            },
+            (Read::Within(range), store) => match (self.long()?, store) {
+                (number, Store::I64(values)) if range.contains(&number) => values.push(number),
+                (number, Store::I32(values)) if range.contains(&number) => values.push(number as i32),
+                _ => return self.overflow(cells),
+            },
+            (Read::Scaled { times, by, range }, store) => {
+                let number = self.long()?;
+                let scaled = (number / by).checked_mul(*times).filter(|it| number % by == 0 && range.contains(it));
+                match (scaled, store) {
+                    (Some(scaled), Store::I64(values)) => values.push(scaled),
+                    (Some(scaled), Store::I32(values)) => values.push(scaled as i32),
+                    _ => return self.overflow(cells),
+                }
+            }
+            (Read::Rest, _) => {
+                let rest = self.bytes.slice(self.bytes.rest().len()).unwrap_or_default();
+                return cells.push_bytes(rest);
+            }
+            (Read::Bytes, Store::Text(run)) => {
+                let text = self.run()?;
+                std::str::from_utf8(text).map_err(|_| "a string is not UTF-8")?;
+                run.bytes.extend_from_slice(text);
+                cells.done_run();
+                return Ok(());
+            }
+            (Read::Bytes, Store::Binary(run)) => {
+                run.bytes.extend_from_slice(self.run()?);
+                cells.done_run();
+                return Ok(());
+            }
+            (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(CUT)? != [0]),
+            (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?)),
+            (Read::Float, Store::F64(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?).into()),
+            (Read::Double, Store::F64(values)) => values.push(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?)),
+            (Read::Enum(keys), Store::Symbols(values, _)) => values.push(keys[self.index(keys.len())?]),
+            (Read::Decimal { size, factor, limit }, store) => {
+                let bytes = match size {
+                    Some(size) => self.bytes.slice(*size).ok_or(CUT)?,
+                    None => self.run()?,
+                };
+                if unscaled(bytes, *factor, *limit, store).is_none() {
+                    return self.overflow(cells);
+                }
+            }
+            (Read::Fixed(size), Store::Fixed(_, values)) => {
+                values.extend_from_slice(self.bytes.slice(*size).ok_or(CUT)?)
+            }
+            (Read::Fixed(size), Store::Binary(run)) => {
+                run.bytes.extend_from_slice(self.bytes.slice(*size).ok_or(CUT)?);
+                cells.done_run();
+                return Ok(());
+            }
+            (Read::Array(item), Store::List(_, items)) => {
+                self.blocks(items.width(), |input| input.cell(item, items))?;
+                cells.done_list();
+                return Ok(());
+            }
+            (Read::Map(value), Store::Map(_, keys, values)) => {
+                self.blocks(values.width(), |input| {
+                    input.cell(&Read::Bytes, keys)?;
+                    input.cell(value, values)
+                })?;
+                cells.done_list();
+                return Ok(());
+            }
+            (Read::Record(fields), Store::Struct(columns)) => self.fields(fields, columns)?,
+            (Read::Branch(own, read), Store::Struct(columns)) => {
+                self.cell(read, &mut columns[*own])?;
+                columns
+                    .iter_mut()
+                    .enumerate()
+                    .filter(|(index, _)| index != own)
+                    .for_each(|(_, other)| other.push_null());
+            }
+            (Read::Json(id), Store::Text(run)) => {
+                self.json(*id, &mut run.bytes, 0)?;
+                cells.done_run();
+                return Ok(());
+            }
+            (Read::JsonBranch(union, id), Store::Text(run)) => {
+                self.branch_json(*union, *id, &mut run.bytes, 1)?;
+                cells.done_run();
+                return Ok(());
+            }
+            _ => return Err("its schema has another type than the column"),
+        }
+        cells.done();
+        Ok(())
+    }
+
+    /// Skips a value.
+    pub(crate) fn skip(&mut self, id: TypeId, depth: usize) -> Decoded {
+        if depth > MAX_DEPTH {
+            return Err(DEEP);
+        }
+        let schema = self.schema;
+        match schema.kind(id) {
+            Kind::Null => {}
+            Kind::Boolean => drop(self.bytes.take::<1>().ok_or(CUT)?),
+            Kind::Int | Kind::Long | Kind::Enum(_) => drop(self.long()?),
+            Kind::Float => drop(self.bytes.take::<4>().ok_or(CUT)?),
+            Kind::Double => drop(self.bytes.take::<8>().ok_or(CUT)?),
+            Kind::Bytes | Kind::String => drop(self.run()?),
+            Kind::Fixed(fixed) => drop(self.bytes.slice(fixed.size).ok_or(CUT)?),
+            Kind::Array(items) => self.blocks(0, |input| input.skip(*items, depth + 1))?,
+            Kind::Map(values) => self.blocks(0, |input| {
+                input.run()?;
+                input.skip(*values, depth + 1)
+            })?,
+            Kind::Union(branches) => {
+                let index = self.index(branches.len())?;
+                self.skip(branches[index], depth)?;
+            }
+            Kind::Record(record) => {
+                self.budget.work(record.fields.len() * STEP)?;
+                record.fields.iter().try_for_each(|field| self.skip(field.schema, depth + 1))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the type of the next value: that of its branch if it is in a union.
+    pub(crate) fn branch(&mut self, id: TypeId) -> Decoded<TypeId> {
+        match self.schema.kind(id) {
+            Kind::Union(branches) => Ok(branches[self.index(branches.len())?]),
+            _ => Ok(id),
+        }
+    }
+}
+
+/// Adds a decimal from its unscaled number, which is big-endian in two's complement, times `factor`. Returns `None` if
+/// its magnitude reaches `limit`.
+#[inline]
+fn unscaled(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
+    fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
+        let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
+        let (extra, own) = bytes.split_at(bytes.len().saturating_sub(N));
+        let mut whole = [sign; N];
+        whole[N - own.len()..].copy_from_slice(own);
+        (extra.iter().all(|byte| *byte == sign) && whole[0] & 0x80 == sign & 0x80).then_some(whole)
+    }
+    match store {
+        Store::I128(values) => {
+            let number = i128::from_be_bytes(extended(bytes)?).checked_mul(factor)?;
+            (number.checked_abs()? < limit.as_i128()).then(|| values.push(number))
+        }
+        Store::I256(values) => {
+            let number = i256::from_be_bytes(extended(bytes)?).checked_mul(i256::from_i128(factor))?;
+            (number.checked_abs()? < limit).then(|| values.push(number))
+        }
+        _ => None,
+    }
+}

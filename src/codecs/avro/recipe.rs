@@ -1,0 +1,171 @@
+//! Rows as Avro values, with the schema of their topic or one that is made from the columns.
+//!
+//! | column | Avro |
+//! |---|---|
+//! | int8 to int32, uint8, uint16; int64, uint32, uint64 | int; long |
+//! | float16, float32; float64; boolean; null | float; double; boolean; null |
+//! | text, also as a dictionary; bytes | string; bytes |
+//! | date; time | date; time-millis or time-micros |
+//! | timestamp with a zone; without | timestamp-millis, -micros or -nanos; local-timestamp-... |
+//! | decimal | bytes with decimal |
+//! | list; map with texts as keys; struct | array; map; record |
+//!
+//! Each field may be null and has null as its default, so that columns can be added and removed later.
+//!
+//! If the topic's subject has a schema with these fields, it is used as it is, and a row whose value does not fit fails.
+//! Otherwise a new version is the latest one with the fields that it lacks, and the registry decides whether it is
+//! compatible.
+
+use arrow_array::ArrayRef;
+use arrow_schema::{DataType, Field, Fields};
+use strandline_registry::avro::{AvroSchema, Kind, Name};
+use strandline_registry::client::{Latest, RegistryClient};
+use strandline_registry::difference::Roles;
+use strandline_registry::framing::put_prefix;
+use strandline_registry::{Definition, Parsed, SchemaType};
+
+use crate::Error;
+use crate::avro::evolve::{changed, made, widened};
+use crate::avro::types::branches;
+use crate::avro::write::{Cell, Compiler, Misfit, Write};
+use crate::decoded::VALUE;
+use crate::given::{merged, merged_field};
+use crate::write_cells::{bytes, is_null, widest};
+use crate::{WritesRows, check_registers};
+
+/// How rows become Avro values.
+#[derive(Debug)]
+pub struct AvroRecipe {
+    /// The indexes of the columns in the table.
+    columns: Vec<usize>,
+    /// The id in front of each value.
+    id: i32,
+    write: Write,
+    /// The types to which the columns are cast.
+    kinds: Vec<DataType>,
+    /// Whether the only column is the value itself.
+    alone: bool,
+}
+
+impl AvroRecipe {
+    /// Finds or registers the schema for these columns, each with its index in the table. A single column that is no
+    /// field of a record is given as `alone`.
+    ///
+    /// # Errors
+    /// [`Error::Registry`]; [`Error::Invalid`] for a column that Avro cannot have.
+    pub async fn register(
+        registry: &RegistryClient,
+        topic: &str,
+        columns: &[(usize, &Field)],
+        alone: bool,
+    ) -> Result<AvroRecipe, Error> {
+        let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+        let latest = registry.latest_version(&subject).await?;
+        let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
+        // A scan has values that are no records in the column `value`.
+        let is_single = |latest: &Latest| matches!(&*latest.parsed, Parsed::Avro(schema) if is_single(schema));
+        let alone =
+            alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
+        let kind = match (&fields[..], alone) {
+            ([field], true) => field.data_type().clone(),
+            _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
+        };
+        let recipe = |id, write| {
+            let kinds = fields.iter().map(|field| widest(field.data_type())).collect();
+            AvroRecipe { columns: columns.iter().map(|(index, _)| *index).collect(), id, write, kinds, alone }
+        };
+        let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+        let (all, merged_fields) = (merged(&kind), fields.iter().map(|it| merged_field(it)).collect::<Vec<_>>());
+        let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+        let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
+            Some((latest, Parsed::Avro(schema))) => {
+                let mut compiler = Compiler::new(schema);
+                let (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
+                    Ok(write) if compiler.changes.is_empty() => return Ok(recipe(latest.id, write)),
+                    Ok(_) => {
+                        check_registers(registry, &subject, &compiler.changes[0].reason)?;
+                        changed(schema, &compiler.changes).map_err(invalid)?
+                    }
+                    Err(Misfit::Type(reason)) => {
+                        check_registers(registry, &subject, &reason)?;
+                        let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
+                        let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
+                        let wider = alone.then(|| widened(schema, own.clone())).flatten();
+                        wider.map_or_else(|| (own.to_string(), Some(reason)), |text| (text, None))
+                    }
+                    Err(Misfit::Field(reason)) => return Err(invalid(reason)),
+                };
+                next_version(latest, text, replaces).map_err(invalid)?
+            }
+            _ => {
+                check_registers(registry, &subject, "it does not exist")?;
+                let text = new(&Name::new(&record_name(topic), ""))?.to_string();
+                let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
+                (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
+            }
+        };
+        let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is no Avro".to_owned())) };
+        let mut compiler = Compiler::new(schema);
+        let write = compiler.compile(schema.root(), &kind, &all);
+        let write = write.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
+        if let Some(change) = compiler.changes.pop() {
+            return Err(invalid(change.reason));
+        }
+        Ok(recipe(registry.register(&subject, &definition).await?, write))
+    }
+}
+
+/// Returns whether a schema has at most one type beside null, and that is no record.
+fn is_single(schema: &AvroSchema) -> bool {
+    let all = || branches(schema, schema.root());
+    all().count() <= 1 && all().all(|id| !matches!(schema.kind(id), Kind::Record(_)))
+}
+
+/// Returns the version after `latest`. `replaces` is the reason if a field gets another type in it.
+///
+/// # Errors
+/// The registry would accept the other type, because it does not compare logical types: readers would misread the values.
+fn next_version(latest: &Latest, text: String, replaces: Option<String>) -> Result<(Definition, Parsed), String> {
+    let (definition, parsed) = latest.changed(text)?;
+    let roles = Roles { old: "the latest version", new_reads: true };
+    match replaces.filter(|_| parsed.differences(&latest.parsed, roles, false).is_empty()) {
+        Some(reason) => Err(format!("{reason}: cast the column, or register a new version")),
+        None => Ok((definition, parsed)),
+    }
+}
+
+impl WritesRows for AvroRecipe {
+    fn columns(&self) -> &[usize] {
+        &self.columns
+    }
+
+    fn kinds(&self) -> &[DataType] {
+        &self.kinds
+    }
+
+    fn write(&self, columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<bool, String> {
+        out.clear();
+        put_prefix(out, self.id, None);
+        let written = match (&self.write, columns, self.alone) {
+            (Write::Null | Write::Union(Some(_), _) | Write::Branches(Some(_), _), [column], true) => {
+                self.write.cell(Cell::Of(column), row, out)
+            }
+            // As Confluent's serializers write null.
+            (_, [column], true) if is_null(column, row) => return Ok(false),
+            // Bytes alone are written without their length.
+            (Write::Bytes, [column], true) => {
+                out.extend_from_slice(bytes(column, row));
+                Ok(())
+            }
+            (write, [column], true) => write.cell(Cell::Of(column), row, out),
+            (write, ..) => write.cell(Cell::Row(columns), row, out),
+        };
+        written.map(|()| true).map_err(|reason| format!("the row cannot be written as Avro: {reason}"))
+    }
+}
+
+/// Returns the name of a record for a topic.
+pub(crate) fn record_name(topic: &str) -> String {
+    let name: String = topic.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
+    if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }
+}

@@ -1,0 +1,136 @@
+//! Avro values as JSON: for types within themselves, for columns of text, and for the console.
+//!
+//! If two branches of a union look the same in JSON, their values are within an object with the name of the branch, as in
+//! Avro's own JSON: `{"shop.Placed":{"item":"lamp"}}`.
+
+use strandline_registry::avro::{Kind, Type, TypeId};
+use strandline_registry::definition::guid;
+
+use crate::avro::types::branch_names;
+use crate::avro::{CUT, DEEP, Input, MAX_DEPTH};
+use crate::budget::STEP;
+use crate::decoded::Decoded;
+use crate::logical::Logical;
+use crate::texts::{decimal, hex, number, text};
+
+/// Returns the kinds of JSON values that a type becomes, one bit each; 0 if no other type becomes such a value.
+fn json_kinds(known: &Type) -> u8 {
+    const INTEGER: u8 = 1;
+    const FRACTION: u8 = 2;
+    const STRING: u8 = 4;
+    const OBJECT: u8 = 8;
+    match (Logical::of_avro(known), &known.kind) {
+        (Some(Logical::Decimal { .. }), _) => INTEGER | FRACTION,
+        (Some(_), _) | (_, Kind::String | Kind::Bytes | Kind::Fixed(_) | Kind::Enum(_)) => STRING,
+        (_, Kind::Int | Kind::Long) => INTEGER,
+        (_, Kind::Float | Kind::Double) => FRACTION,
+        (_, Kind::Record(_) | Kind::Map(_)) => OBJECT,
+        (_, Kind::Null | Kind::Boolean | Kind::Array(_) | Kind::Union(_)) => 0,
+    }
+}
+
+impl Input<'_, '_> {
+    /// Writes a value of a union's branch as JSON, with the name of the branch if another one looks the same.
+    pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        let (schema, own) = (self.schema, json_kinds(self.schema.get(id)));
+        let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
+        let similar = all.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & own != 0);
+        self.budget.work(similar.unwrap_or(all.len()))?;
+        if similar.is_none() {
+            return self.json(id, out, depth);
+        }
+        let (_, name) = branch_names(schema.kind(id));
+        self.budget.grow(name.len() + STEP)?;
+        out.push(b'{');
+        text(&name, out, 1);
+        out.push(b':');
+        self.json(id, out, depth.max(1))?;
+        out.push(b'}');
+        Ok(())
+    }
+
+    /// Writes a value with a logical type as JSON: a decimal as a number, a date or a time as text.
+    fn logical_json(&mut self, id: TypeId, logical: Logical, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        match logical {
+            Logical::Decimal { scale, .. } => {
+                let bytes = match self.schema.kind(id) {
+                    Kind::Fixed(fixed) => self.bytes.slice(fixed.size).ok_or(CUT)?,
+                    _ => self.run()?,
+                };
+                let digits = decimal(bytes, scale)?;
+                self.budget.grow(digits.len())?;
+                out.extend_from_slice(digits.as_bytes());
+            }
+            Logical::Uuid => text(&guid(&self.bytes.take().ok_or(CUT)?), out, depth),
+            _ => text(&logical.shown(self.long()?)?, out, depth),
+        }
+        Ok(())
+    }
+
+    /// Writes a value as JSON. At the top, texts have no quotes.
+    pub(crate) fn json(&mut self, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
+        if depth > MAX_DEPTH {
+            return Err(DEEP);
+        }
+        let schema = self.schema;
+        if let Some(logical) = Logical::of_avro(schema.get(id)) {
+            return self.logical_json(id, logical, out, depth);
+        }
+        match schema.kind(id) {
+            Kind::Null => out.extend_from_slice(b"null"),
+            Kind::Boolean => {
+                let text = if self.bytes.take::<1>().ok_or(CUT)? == [0] { "false" } else { "true" };
+                out.extend_from_slice(text.as_bytes());
+            }
+            Kind::Int | Kind::Long => out.extend_from_slice(self.long()?.to_string().as_bytes()),
+            Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
+            Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(CUT)?), out, depth),
+            Kind::String => text(std::str::from_utf8(self.run()?).map_err(|_| "a string is not UTF-8")?, out, depth),
+            Kind::Bytes => text(&hex(self.run()?), out, depth),
+            Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(CUT)?), out, depth),
+            Kind::Enum(of_symbols) => {
+                let index = self.index(of_symbols.symbols.len())?;
+                self.budget.grow(of_symbols.symbols[index].len())?;
+                text(&of_symbols.symbols[index], out, depth);
+            }
+            Kind::Union(branches) => {
+                let index = self.index(branches.len())?;
+                self.branch_json(id, branches[index], out, depth)?;
+            }
+            Kind::Array(items) => {
+                out.push(b'[');
+                let mut lead: &[u8] = b"";
+                self.blocks(0, |input| {
+                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    input.json(*items, out, depth + 1)
+                })?;
+                out.push(b']');
+            }
+            Kind::Map(values) => {
+                out.push(b'{');
+                let mut lead: &[u8] = b"";
+                self.blocks(0, |input| {
+                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    text(std::str::from_utf8(input.run()?).map_err(|_| "a key is not UTF-8")?, out, 1);
+                    out.push(b':');
+                    input.json(*values, out, depth + 1)
+                })?;
+                out.push(b'}');
+            }
+            Kind::Record(record) => {
+                out.push(b'{');
+                for (index, field) in record.fields.iter().enumerate() {
+                    if index > 0 {
+                        out.push(b',');
+                    }
+                    self.budget.grow(field.name.len() + STEP)?;
+                    text(&field.name, out, 1);
+                    out.push(b':');
+                    self.json(field.schema, out, depth + 1)?;
+                }
+                out.push(b'}');
+            }
+        }
+        Ok(())
+    }
+}

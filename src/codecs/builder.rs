@@ -1,0 +1,433 @@
+//! Decodes the values of a record batch, which may have several schemas, to columns.
+//!
+//! Each schema is compiled once a record batch, for the columns that are wanted. Then a value is read from its bytes
+//! into the cells, without anything in between. A value that is damaged becomes null in all columns, and is reported.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow_array::{Array, ArrayRef, new_null_array};
+use arrow_cast::cast;
+use arrow_schema::{ArrowError, DataType, Fields, Schema, SchemaRef};
+use arrow_select::concat::concat;
+
+use strandline_record::Headers;
+use strandline_registry::Parsed;
+use strandline_registry::client::Registered;
+use strandline_registry::framing::{self, Framed, SchemaKey};
+
+use crate::catalog::{Form, ValueSchemas};
+use crate::cells::Cells;
+use crate::debezium::Own;
+use crate::debezium::connect::Changes;
+use crate::json_schema::bytes::ByteColumns;
+use crate::plan::{AsJson, Read};
+use crate::{Error, columns, json_schema};
+use strandline_columns::Inferred;
+use strandline_columns::types::{self, Path};
+use strandline_columns::{JsonBuilder, Misfit, Reason, count};
+use strandline_json::number::{Parts, is_number};
+
+/// How many bytes the cells of one record batch may take besides the bytes of the values.
+const MAX_GROWN: usize = 1 << 30;
+
+/// A value that could not be decoded.
+pub struct BadValue {
+    /// Its index.
+    pub row: usize,
+    /// The whole value.
+    pub bytes: Vec<u8>,
+    /// What is wrong.
+    pub reason: String,
+}
+
+/// The decoded columns.
+pub struct Finished {
+    /// The columns.
+    pub columns: Vec<ArrayRef>,
+    /// In the order of their rows.
+    pub bad: Vec<BadValue>,
+    /// The fields without a column, with the number of records that have them.
+    pub left_out: BTreeMap<String, u64>,
+    /// Whether a schema has a type that its column cannot take.
+    pub outgrown: bool,
+    /// The columns that have a value which their type cannot hold.
+    pub(crate) overflows: HashSet<Path>,
+}
+
+/// Collects the values of a record batch.
+pub struct SchemaBuilder {
+    schemas: Arc<ValueSchemas>,
+    wanted: SchemaRef,
+    inferred: Inferred,
+    /// The schemas of the values so far, with the part of the table that they are compiled for.
+    plans: Vec<Plan>,
+    by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
+    last: Option<usize>,
+    part: Part,
+    /// The columns of earlier parts.
+    parts: Vec<Vec<ArrayRef>>,
+    /// The number of rows before the current part, and in total.
+    before: usize,
+    rows: usize,
+    size: usize,
+    /// The bytes of a row of nulls, and those of all cells besides the bytes of the values.
+    width: usize,
+    grown: usize,
+    changes: Changes,
+    byte_columns: ByteColumns,
+    overflows: HashSet<Path>,
+    bad: Vec<BadValue>,
+    left_out: BTreeMap<String, u64>,
+    outgrown: bool,
+    /// The error that ends the scan: the registry does not answer.
+    failed: Option<Error>,
+}
+
+/// The rows that are being collected. JSON is collected apart from the rest.
+enum Part {
+    Cells(Vec<Cells>),
+    Json(Box<JsonBuilder>),
+}
+
+/// A schema that is compiled for the columns.
+struct Plan {
+    key: SchemaKey,
+    /// The indexes of a Protobuf message.
+    indexes: Vec<u8>,
+    schema: Arc<Parsed>,
+    read: Result<Read, String>,
+    /// The fields that the schema declares, if its values are JSON and a column has bytes.
+    declared: Fields,
+    /// The fields without a column.
+    left_out: Vec<String>,
+    rows: u64,
+}
+
+impl SchemaBuilder {
+    /// Creates a builder of the columns in `wanted`.
+    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: Inferred) -> SchemaBuilder {
+        let cells = new_cells(wanted.fields());
+        SchemaBuilder {
+            width: cells.iter().map(Cells::width).sum(),
+            grown: 0,
+            changes: Changes::new(Own::of(wanted.fields()).names(wanted.fields())),
+            byte_columns: ByteColumns::of(wanted.fields()),
+            overflows: HashSet::new(),
+            schemas: schemas.clone(),
+            wanted,
+            inferred,
+            plans: Vec::new(),
+            by_key: HashMap::new(),
+            last: None,
+            part: Part::Cells(cells),
+            parts: Vec::new(),
+            before: 0,
+            rows: 0,
+            size: 0,
+            bad: Vec::new(),
+            left_out: BTreeMap::new(),
+            outgrown: false,
+            failed: None,
+        }
+    }
+
+    /// Returns about how many bytes the values have.
+    pub fn size(&self) -> usize {
+        self.size.max(self.grown)
+    }
+
+    /// Adds the value of a record.
+    #[inline]
+    pub fn push(&mut self, value: Option<&[u8]>, headers: Headers<'_>) {
+        let name = self.schemas.form().header();
+        let header = match headers.len() {
+            0 => None,
+            _ => headers.into_iter().find(|header| header.key == name).and_then(|header| header.value),
+        };
+        self.push_with(value, header);
+    }
+
+    /// Adds a value, with the header that may have the id of its schema.
+    #[inline]
+    pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
+        self.grown += self.width;
+        if self.grown > MAX_GROWN {
+            let sentence = "the columns of one record batch would take more than 1 GiB: select fewer of them";
+            self.failed.get_or_insert_with(|| Error::Invalid(sentence.to_owned()));
+            return;
+        }
+        let Some(value) = value else { return self.push_null() };
+        self.size += value.len();
+        if let Err(reason) = self.read(value, header) {
+            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason });
+            self.push_null();
+        }
+    }
+
+    fn push_null(&mut self) {
+        match &mut self.part {
+            Part::Cells(cells) => cells.iter_mut().for_each(Cells::push_null),
+            Part::Json(json) => json.push(None),
+        }
+        self.rows += 1;
+    }
+
+    fn read(&mut self, value: &[u8], header: Option<&[u8]>) -> Result<(), String> {
+        let form = self.schemas.form();
+        let (key, framed) = match framing::split(value, header) {
+            Ok(split) => split,
+            // The usual JSON of Debezium has no schema in a registry.
+            Err(_) if form == Form::Debezium => {
+                let change = self.changes.flattened(value, None)?;
+                return self.read_json(change.as_deref(), None);
+            }
+            Err(reason) => return Err(reason.to_owned()),
+        };
+        let (index, data) = match self.last_plan(key, framed)? {
+            Some(known) => known,
+            None => {
+                let schema = self.schema(&key)?;
+                let (indexes, data) = match *schema.parsed {
+                    Parsed::Protobuf(_) => framed.message()?,
+                    _ => (&[][..], framed.data),
+                };
+                (self.plan(key, indexes, schema), data)
+            }
+        };
+        self.last = Some(index);
+        let plan = &mut self.plans[index];
+        let read = plan.read.as_ref().map_err(Clone::clone)?;
+        if let Read::Json(how) = read {
+            if let (AsJson::Value(preparer), Part::Json(json)) = (how, &mut self.part)
+                && preparer.keeps_plain()
+                && self.byte_columns.is_empty()
+                && json.push_plain(framed.data)
+            {
+                self.rows += 1;
+                return Ok(());
+            }
+            let object = how.object(&plan.schema, framed, &mut self.changes)?;
+            return self.read_json(object.as_deref(), Some(index));
+        }
+        if matches!(self.part, Part::Json(_)) {
+            self.turn(false).map_err(|error| error.to_string())?;
+        }
+        let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
+        let read = plan.read.as_ref().map_err(Clone::clone)?;
+        let row = self.rows - self.before;
+        match read.decode(&plan.schema, data, cells, row) {
+            Ok(grown) => self.grown += grown,
+            Err(reason) => {
+                cells.iter_mut().for_each(|cells| cells.truncate(row));
+                return Err(reason.to_owned());
+            }
+        }
+        plan.rows += 1;
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// Returns the plan of the last value with its data, if this value has the same schema.
+    #[inline]
+    fn last_plan<'a>(&self, key: SchemaKey, framed: Framed<'a>) -> Result<Option<(usize, &'a [u8])>, &'static str> {
+        let Some((last, plan)) = self.last.map(|last| (last, &self.plans[last])).filter(|(_, plan)| plan.key == key)
+        else {
+            return Ok(None);
+        };
+        if !matches!(*plan.schema, Parsed::Protobuf(_)) {
+            return Ok(Some((last, framed.data)));
+        }
+        let (indexes, data) = framed.message()?;
+        Ok((indexes == plan.indexes).then_some((last, data)))
+    }
+
+    /// Adds an object in JSON, or a row of nulls. `plan` is the index of its schema, if a registry has one.
+    fn read_json(&mut self, object: Option<&[u8]>, plan: Option<usize>) -> Result<(), String> {
+        if let Some(object) = object.filter(|_| !self.byte_columns.is_empty()) {
+            let beside = self.changes.declared().cloned();
+            let own = plan.map(|index| self.plans[index].declared.clone()).filter(|own| !own.is_empty()).or(beside);
+            self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
+        }
+        if matches!(self.part, Part::Cells(_)) {
+            self.turn(true).map_err(|error| error.to_string())?;
+        }
+        if let Part::Json(json) = &mut self.part {
+            json.push(object);
+            self.rows += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the schema with this id. If the registry does not answer, the scan ends.
+    fn schema(&mut self, key: &SchemaKey) -> Result<Registered, String> {
+        if let Some(failed) = &self.failed {
+            return Err(failed.to_string());
+        }
+        self.schemas.get(key).map_err(|error| {
+            let sentence = error.to_string();
+            if !error.is_of_schema() {
+                self.failed = Some(error.into());
+            }
+            sentence
+        })
+    }
+
+    fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: Registered) -> usize {
+        if let Some(known) = self.by_key.get(&(key, indexes.to_vec())) {
+            return *known;
+        }
+        let form = self.schemas.form();
+        let (fields, mut left_out, mut spare) = (self.wanted.fields(), Vec::new(), Vec::new());
+        let cells = match &mut self.part {
+            Part::Cells(cells) => cells,
+            // The cells of the next part have dictionaries of their own.
+            Part::Json(_) => {
+                spare.extend(new_cells(fields));
+                &mut spare
+            }
+        };
+        let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut left_out);
+        self.outgrown |= read.is_err();
+        if self.inferred != Inferred::Fields {
+            left_out.clear();
+        }
+        cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
+        left_out.sort_unstable();
+        left_out.dedup();
+        let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
+        self.plans.push(Plan {
+            declared: needs_fields
+                .then(|| columns::columns(&schema.parsed, indexes, form))
+                .flatten()
+                .unwrap_or_default(),
+            key,
+            indexes: indexes.to_vec(),
+            schema: schema.parsed.clone(),
+            read: read.map_err(|reason| format!("{key} cannot be read into these columns: {reason}")),
+            left_out,
+            rows: 0,
+        });
+        self.by_key.insert((key, indexes.to_vec()), self.plans.len() - 1);
+        self.plans.len() - 1
+    }
+
+    /// Ends the part, and begins one for JSON or for anything else.
+    fn turn(&mut self, to_json: bool) -> Result<(), ArrowError> {
+        let next = match to_json {
+            true => {
+                let fields = self.wanted.fields().iter().map(|field| {
+                    let kind = types::of_json(field.data_type());
+                    field.as_ref().clone().with_data_type(kind)
+                });
+                Part::Json(Box::new(JsonBuilder::exact(&Schema::new(fields.collect::<Vec<_>>()), self.inferred)))
+            }
+            false => Part::Cells(new_cells(self.wanted.fields())),
+        };
+        let part = std::mem::replace(&mut self.part, next);
+        self.end_part(part)?;
+        // The plans refer to the dictionaries of the part that has ended.
+        if let Part::Cells(cells) = &mut self.part {
+            let (form, fields) = (self.schemas.form(), self.wanted.fields());
+            for plan in &mut self.plans {
+                if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
+                    let read = Read::compile(&plan.schema, form, &plan.indexes, fields, cells, &mut Vec::new());
+                    cells.iter_mut().for_each(|cells| cells.take_lacks("", &mut Vec::new()));
+                    plan.read = read.map_err(str::to_owned);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn end_part(&mut self, part: Part) -> Result<(), ArrowError> {
+        let before = std::mem::replace(&mut self.before, self.rows);
+        if before == self.rows {
+            return Ok(());
+        }
+        let columns = match part {
+            Part::Cells(mut cells) => {
+                (0..).zip(&mut cells).for_each(|(index, cells)| cells.overflows(&mut vec![index], &mut self.overflows));
+                cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>()?
+            }
+            Part::Json(json) => {
+                let decoded = json.finish()?;
+                for bad in decoded.bad {
+                    let reason = match bad.reason {
+                        Reason::Value(reason) => reason,
+                        Reason::Field(misfit) => {
+                            // A field that no schema names may have got its type from other records.
+                            self.outgrown |= !misfit.is_unreadable;
+                            self.overflows.extend(self.overflow_of(&misfit));
+                            format!("{} = {}, {}", misfit.field, misfit.value, misfit.problem)
+                        }
+                    };
+                    self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
+                }
+                // If all records were looked at, such an object has too many names for columns.
+                let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
+                let parents =
+                    parents.collect::<HashSet<_>>().into_iter().filter_map(|it| types::find(self.wanted.fields(), it));
+                self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
+                decoded.left_out.into_iter().for_each(|(field, rows)| count(&mut self.left_out, field, rows));
+                let columns = decoded.columns.into_iter().zip(self.wanted.fields());
+                let columns = columns.map(|(column, field)| match column.data_type() == field.data_type() {
+                    true => Ok(column),
+                    false => cast(&column, field.data_type()),
+                });
+                columns.collect::<Result<Vec<_>, _>>()?
+            }
+        };
+        self.parts.push(columns);
+        Ok(())
+    }
+
+    /// Returns the column of a JSON field whose value is valid for its schema, and too large for the column's type.
+    fn overflow_of(&self, misfit: &Misfit) -> Option<Path> {
+        let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
+        let value = misfit.value.trim_end_matches("...");
+        let is_valid = match kind {
+            _ if self.schemas.form() == Form::Debezium => true,
+            DataType::Int64 => Parts::of(value.as_bytes()).is_some_and(|number| number.is_integer()),
+            DataType::Struct(_) => self.plans.iter().any(|plan| {
+                matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
+            }),
+            DataType::Float64 => is_number(value.as_bytes()),
+            // These types are no conditions of the schema.
+            kind => json_schema::without_exact(&kind) != kind && !matches!(kind, DataType::List(_)),
+        };
+        is_valid.then_some(path)
+    }
+
+    /// Returns the columns.
+    ///
+    /// # Errors
+    /// The registry does not answer.
+    pub fn finish(mut self) -> Result<Finished, Error> {
+        if let Some(failed) = self.failed.take() {
+            return Err(failed);
+        }
+        let part = std::mem::replace(&mut self.part, Part::Cells(Vec::new()));
+        self.end_part(part)?;
+        let columns = self.wanted.fields().iter().enumerate().map(|(index, field)| {
+            let parts: Vec<&dyn Array> = self.parts.iter().map(|part| part[index].as_ref()).collect();
+            match parts.as_slice() {
+                [] => Ok(new_null_array(field.data_type(), 0)),
+                [_] => Ok(self.parts[0][index].clone()),
+                parts => concat(parts),
+            }
+        });
+        let columns = columns.collect::<Result<_, _>>()?;
+        let mut left_out = self.left_out;
+        for plan in self.plans.iter().filter(|plan| plan.rows > 0) {
+            plan.left_out.iter().for_each(|field| count(&mut left_out, field.clone(), plan.rows));
+        }
+        self.bad.sort_by_key(|bad| bad.row);
+        let outgrown = self.outgrown || !self.overflows.is_empty();
+        Ok(Finished { columns, bad: self.bad, left_out, outgrown, overflows: self.overflows })
+    }
+}
+
+pub(crate) fn new_cells(fields: &Fields) -> Vec<Cells> {
+    fields.iter().map(|field| Cells::new(field.data_type())).collect()
+}

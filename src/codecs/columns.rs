@@ -1,0 +1,45 @@
+//! The columns of one schema, in any language and any form.
+
+use arrow_schema::{DataType, Fields};
+use strandline_registry::avro::AvroSchema;
+use strandline_registry::{Parsed, framing};
+
+use crate::catalog::Form;
+use crate::debezium::connect::Connect;
+use crate::decoded::KEY;
+use crate::{avro, debezium, json_schema, protobuf};
+use strandline_columns::types::field;
+
+/// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
+pub(crate) fn columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
+    let fields = match schema {
+        Parsed::Avro(schema) => return avro_columns(&[schema], form),
+        Parsed::Protobuf(schema) => {
+            let (name, message) = schema.message_at(&framing::path(indexes))?;
+            protobuf::types::columns(schema, &name, message)
+        }
+        Parsed::Json(schema) if form == Form::Key => {
+            return Some(vec![field(KEY, json_schema::column_type(schema))].into());
+        }
+        Parsed::Json(schema) if form == Form::Debezium => {
+            return json_schema::columns(schema)
+                .find(debezium::OPERATION)
+                .map(|_| Connect::of_json_schema(schema).columns());
+        }
+        Parsed::Json(schema) => json_schema::columns(schema),
+    };
+    match form {
+        Form::Value => Some(fields),
+        Form::Debezium => debezium::row_columns(&fields),
+        Form::Key => Some(vec![field(KEY, DataType::Struct(fields))].into()),
+    }
+}
+
+/// Returns the columns of all versions of an Avro schema.
+pub(crate) fn avro_columns(schemas: &[&AvroSchema], form: Form) -> Option<Fields> {
+    match form {
+        Form::Value => Some(avro::types::columns(schemas)),
+        Form::Debezium => debezium::row_columns(&avro::types::columns(schemas)),
+        Form::Key => Some(vec![field(KEY, avro::types::column_type(schemas))].into()),
+    }
+}

@@ -1,0 +1,304 @@
+//! The types of columns for values with a JSON Schema. The values themselves are read like other JSON.
+//!
+//! | JSON Schema | column |
+//! |---|---|
+//! | integer, number, boolean, string | int64, float64, boolean, text |
+//! | object with properties, array with one schema for its items | struct, list |
+//! | a type with `strandline.type`, which the schema of a frame has | the date, time, decimal, bytes or map that it names |
+//! | a type or null | that type, with nulls |
+//! | anything else, such as an object with any properties | text: JSON |
+//!
+//! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
+
+pub(crate) mod bytes;
+pub mod marks;
+mod scanned;
+pub(crate) mod values;
+pub mod write;
+
+use arrow_schema::{DataType, FieldRef, Fields, TimeUnit};
+use serde_json::{Map, Value};
+use strandline_registry::json::{JsonSchema, Node};
+
+use crate::decoded::VALUE;
+use strandline_columns::types::{
+    Around, MAX_DIGITS, field, joined, joined_fields, list, map, marked, merge_fields, retyped, with_children,
+};
+use strandline_columns::{column_name, settled};
+
+/// The keyword with the type of a frame's column, if JSON lacks that type.
+pub(crate) const EXACT: &str = "strandline.type";
+
+/// The value of [`EXACT`] for an object that is a map.
+const MAP: &str = "map";
+/// In a [`described`] type, a column of text that has only strings. `Utf8` has any value there.
+pub(crate) const STRING: DataType = DataType::LargeUtf8;
+/// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
+const UNTYPED: &str = "strandline.untyped";
+
+/// Returns whether a field is the mark [`UNTYPED`].
+pub(crate) fn is_untyped(field: &FieldRef) -> bool {
+    field.metadata().contains_key(UNTYPED)
+}
+
+/// Returns the values of [`EXACT`] with their types, except those of decimals.
+fn exact_types() -> impl Iterator<Item = (String, DataType)> {
+    let units = [("millis", TimeUnit::Millisecond), ("micros", TimeUnit::Microsecond), ("nanos", TimeUnit::Nanosecond)];
+    let times = units.into_iter().flat_map(|(name, unit)| {
+        let is_coarse = unit == TimeUnit::Millisecond;
+        let kinds = [
+            ("timestamp", Some(DataType::Timestamp(unit, Some("UTC".into())))),
+            ("local-timestamp", Some(DataType::Timestamp(unit, None))),
+            ("time", Some(if is_coarse { DataType::Time32(unit) } else { DataType::Time64(unit) })),
+            ("duration", (!is_coarse).then_some(DataType::Duration(unit))),
+        ];
+        kinds.into_iter().filter_map(move |(word, kind)| Some((format!("{word}-{name}"), kind?)))
+    });
+    let others = [("date", DataType::Date32), ("bytes", DataType::Binary), ("uint64", DataType::UInt64)];
+    times.chain(others.map(|(name, kind)| (name.to_owned(), kind)))
+}
+
+/// Returns the value of [`EXACT`] for a column; `None` if it needs none.
+pub(crate) fn exact_name(kind: &DataType) -> Option<String> {
+    use DataType::*;
+    let finer = |unit: &TimeUnit| if *unit == TimeUnit::Second { TimeUnit::Millisecond } else { *unit };
+    let kind = match kind {
+        Decimal32(digits, scale) | Decimal64(digits, scale) | Decimal128(digits, scale) | Decimal256(digits, scale) => {
+            return Some(format!("decimal({digits},{scale})"));
+        }
+        Timestamp(unit, zone) => Timestamp(finer(unit), zone.as_ref().map(|_| "UTC".into())),
+        Map(..) => return Some(MAP.to_owned()),
+        Date64 => Date32,
+        Time32(unit) => Time32(finer(unit)),
+        Duration(TimeUnit::Second | TimeUnit::Millisecond) => Duration(TimeUnit::Microsecond),
+        LargeBinary | BinaryView | FixedSizeBinary(_) => Binary,
+        kind => kind.clone(),
+    };
+    exact_types().find(|(_, known)| *known == kind).map(|(name, _)| name)
+}
+
+fn exact_type(name: &str) -> Option<DataType> {
+    let Some(numbers) = name.strip_prefix("decimal(") else {
+        return exact_types().find(|(known, _)| known == name).map(|(_, kind)| kind);
+    };
+    let (digits, scale) = numbers.strip_suffix(')')?.split_once(',')?;
+    let (digits, scale) = (digits.parse::<u8>().ok()?.clamp(1, MAX_DIGITS), scale.parse::<u8>().ok()?);
+    Some(if scale <= digits { DataType::Decimal128(digits, scale as i8) } else { DataType::Utf8 })
+}
+
+/// Returns a type with only the types of JSON in it.
+pub(crate) fn without_exact(kind: &DataType) -> DataType {
+    match kind {
+        DataType::UInt64 => DataType::Int64,
+        DataType::Decimal128(..) => DataType::Float64,
+        DataType::Binary | DataType::Map(..) => DataType::Utf8,
+        kind if kind.is_temporal() => DataType::Utf8,
+        kind => with_children(kind, |_, field| without_exact(field.data_type())),
+    }
+}
+
+/// Returns the columns of the values that a schema describes.
+pub(crate) fn columns(schema: &JsonSchema) -> Fields {
+    match column_type(schema) {
+        kind if is_single(schema) => vec![field(VALUE, kind)].into(),
+        DataType::Struct(fields) => fields,
+        _ => Fields::empty(),
+    }
+}
+
+/// Returns the type of a column for whole values.
+pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
+    fn unmarked(kind: &DataType) -> DataType {
+        match kind {
+            DataType::Struct(fields) => {
+                let own = fields.iter().filter(|field| !is_untyped(field));
+                DataType::Struct(own.map(|field| retyped(field, unmarked(field.data_type()))).collect())
+            }
+            kind if *kind == STRING => DataType::Utf8,
+            kind => with_children(kind, |_, field| unmarked(field.data_type())),
+        }
+    }
+    unmarked(&described(schema))
+}
+
+/// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
+pub(crate) fn described(schema: &JsonSchema) -> DataType {
+    kind_of(schema, schema.root(), &mut Around::new())
+}
+
+/// Returns whether a part of a schema becomes a column of text with JSON.
+pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
+    kind_of(schema, node, &mut Around::new()) == DataType::Utf8
+}
+
+/// Returns whether a schema is meant for strings, and maybe null.
+fn is_of_strings(object: &Map<String, Value>) -> bool {
+    let is_string = |value: &Value| value.is_string() || value.is_null();
+    match (object.get("type"), object.get("enum"), object.get("const")) {
+        (Some(Value::Array(names)), ..) => {
+            names.iter().any(|it| it == "string") && names.iter().all(|it| it == "string" || it == "null")
+        }
+        (Some(name), ..) => name == "string",
+        _ if ["$ref", "properties", "allOf", "anyOf", "oneOf"].iter().any(|it| object.contains_key(*it)) => false,
+        (_, Some(Value::Array(values)), _) => values.iter().all(is_string),
+        (.., Some(value)) => is_string(value),
+        _ => ["pattern", "format", "minLength", "maxLength"].iter().any(|keyword| object.contains_key(*keyword)),
+    }
+}
+
+/// Returns whether the values are no objects.
+pub(crate) fn is_single(schema: &JsonSchema) -> bool {
+    allows_other(schema, schema.root(), &mut 1000, 0)
+}
+
+/// Returns whether a schema names a type that is neither an object nor null, also in a choice or by a reference.
+fn allows_other(schema: &JsonSchema, node: Node<'_>, left: &mut usize, depth: usize) -> bool {
+    *left = left.saturating_sub(1);
+    match node.value.get("type") {
+        _ if *left == 0 || depth > 20 => false,
+        Some(Value::String(name)) => name != "object" && (depth == 0 || name != "null"),
+        Some(Value::Array(names)) => names.iter().all(|name| name != "object"),
+        _ => {
+            let target =
+                node.value.get("$ref").and_then(Value::as_str).and_then(|it| schema.resolve(it, node.document));
+            let choices = ["anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value.get(keyword)?.as_array());
+            let mut inner = choices.flatten().map(|value| Node { value, ..node }).chain(target);
+            inner.any(|inner| allows_other(schema, inner, left, depth + 1))
+        }
+    }
+}
+
+/// The schemas around one, by their addresses.
+type Schemas = Around<usize>;
+
+fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataType {
+    let Some(object) = node.value.as_object() else { return DataType::Utf8 };
+    if let Some(kind) = object.get(EXACT).and_then(Value::as_str).and_then(exact_type) {
+        return kind;
+    }
+    match object.get("type") {
+        _ if is_of_strings(object) => STRING,
+        Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => named(schema, node, name, around),
+        _ => around.column(std::ptr::from_ref(node.value) as usize, size(object), |around| {
+            parent(schema, node, object, around)
+        }),
+    }
+}
+
+/// Returns how many schemas are directly within one.
+fn size(object: &Map<String, Value>) -> usize {
+    let lists = ["allOf", "anyOf", "oneOf", "prefixItems"].into_iter().filter_map(|it| object.get(it)?.as_array());
+    lists.map(Vec::len).sum::<usize>() + object.get("properties").and_then(Value::as_object).map_or(0, Map::len)
+}
+
+/// Returns the fields that schemas declare, with those that only the values have, at every depth.
+pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
+    fn merge(declared: &DataType, observed: &DataType) -> DataType {
+        match (declared, observed) {
+            (DataType::Struct(one), DataType::Struct(other)) => DataType::Struct(merge_fields(one, other, merge)),
+            (DataType::List(one), DataType::List(other)) => list(merge(one.data_type(), other.data_type())),
+            (DataType::Null, _) => observed.clone(),
+            _ => declared.clone(),
+        }
+    }
+    let DataType::Struct(observed) = settled(&DataType::Struct(observed.clone())) else { return declared.clone() };
+    merge_fields(declared, &observed, merge)
+}
+
+/// Returns the column for a schema that may have others in it.
+fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, around: &mut Schemas) -> DataType {
+    if let Some(reference) = object.get("$ref").and_then(Value::as_str) {
+        return schema
+            .resolve(reference, node.document)
+            .map_or(DataType::Utf8, |target| kind_of(schema, target, around));
+    }
+    for (keyword, all) in [("allOf", true), ("anyOf", false), ("oneOf", false)] {
+        let Some(Value::Array(schemas)) = object.get(keyword) else { continue };
+        let own = properties(schema, node, around).map(DataType::Struct);
+        let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own);
+        return kinds.reduce(|one, other| join(&one, &other, all)).unwrap_or(DataType::Utf8);
+    }
+    match object.get("type") {
+        Some(Value::String(name)) => named(schema, node, name, around),
+        Some(Value::Array(names)) => {
+            let names: std::collections::BTreeSet<&str> = names.iter().filter_map(Value::as_str).collect();
+            let kinds = names.into_iter().map(|name| named(schema, node, name, around));
+            kinds.reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Utf8)
+        }
+        _ => properties(schema, node, around).map_or(DataType::Utf8, |fields| {
+            let mark = marked(UNTYPED, DataType::Null, UNTYPED, "");
+            DataType::Struct(fields.iter().cloned().chain([mark]).collect())
+        }),
+    }
+}
+
+/// Returns the column for values of one type.
+fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) -> DataType {
+    match name {
+        "null" => DataType::Null,
+        "integer" => DataType::Int64,
+        "number" => DataType::Float64,
+        "boolean" => DataType::Boolean,
+        "string" => STRING,
+        "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => around.inside(1, |around| {
+            map(DataType::Utf8, kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, around))
+        }),
+        "object" => properties(schema, node, around).map_or(DataType::Utf8, DataType::Struct),
+        "array" => match node.value.get("items") {
+            Some(value) if value.is_object() => {
+                let all = node.value["prefixItems"].as_array().into_iter().flatten().chain([value]);
+                let kinds = all.map(|value| kind_of(schema, Node { value, ..node }, around));
+                list(kinds.fold(DataType::Null, |one, other| joined(&one, &other)))
+            }
+            _ => DataType::Utf8,
+        },
+        _ => DataType::Utf8,
+    }
+}
+
+/// Joins two types; objects that must keep both schemas have the fields of both.
+fn join(one: &DataType, other: &DataType, all: bool) -> DataType {
+    match (one, other) {
+        // A condition without a type, such as a pattern.
+        (DataType::Utf8, kind) | (kind, DataType::Utf8) if all => kind.clone(),
+        (text, kind) | (kind, text) if all && *text == STRING => kind.clone(),
+        _ => joined(one, other),
+    }
+}
+
+/// Returns the fields of an object; `None` if it has no properties of its own.
+fn properties(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> Option<Fields> {
+    let properties = node.value.get("properties")?.as_object().filter(|properties| !properties.is_empty())?;
+    let fields = properties.iter().map(|(name, value)| {
+        let kind = kind_of(schema, Node { value, ..node }, around);
+        field(&column_name(name), kind)
+    });
+    Some(joined_fields(&Fields::empty(), &fields.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_follow_from_properties() {
+        let text = r##"{"definitions":{"line":{"type":"object","properties":{"n":{"type":"integer"}}}},
+            "type":"object","properties":{
+                "id":{"type":"integer"}, "price":{"type":["null","number"]}, "any":{}, "tags":{"type":"array","items":{"type":"string"}},
+                "line":{"oneOf":[{"type":"null"},{"$ref":"#/definitions/line"}]}, "self":{"$ref":"#"}, "free":{"type":"object"}}}"##;
+        let schema = JsonSchema::parse(text, &[]).unwrap();
+        let columns = columns(&schema);
+        let kind = |name: &str| columns.iter().find(|field| field.name() == name).unwrap().data_type().clone();
+        assert_eq!([kind("id"), kind("price"), kind("any")], [DataType::Int64, DataType::Float64, DataType::Utf8]);
+        assert_eq!(kind("tags"), list(DataType::Utf8));
+        assert_eq!(kind("line"), DataType::Struct(vec![field("n", DataType::Int64)].into()));
+        assert_eq!([kind("free"), kind("self")], [DataType::Utf8, DataType::Utf8]);
+    }
+
+    #[test]
+    fn a_value_that_is_no_object_has_one_column() {
+        let schema = JsonSchema::parse(r#"{"type":["integer","null"]}"#, &[]).unwrap();
+        assert!(is_single(&schema));
+        assert_eq!(columns(&schema), Fields::from(vec![field(VALUE, DataType::Int64)]));
+    }
+}

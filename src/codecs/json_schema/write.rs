@@ -1,0 +1,429 @@
+//! The JSON Schema of rows that are written as JSON, and their framing.
+//!
+//! | column | JSON Schema |
+//! |---|---|
+//! | integers; other numbers, decimals; boolean | integer; number; boolean |
+//! | text, bytes, dates and times | string, with the format `date` or `date-time` if the text has it |
+//! | list; map; struct | array; object with any fields; object with these properties |
+//! | anything else | no condition |
+//!
+//! Everything may be null. An object has no other properties than the named ones, so that a registry accepts columns that
+//! are added later: without this condition, an earlier record could have such a property with another type.
+//!
+//! If the latest schema of the topic's subject allows these columns, they get its id. Unless every possible value is valid
+//! under it, each row is then checked, and a null that it does not allow is left out. Otherwise a new version is the latest
+//! one with the properties that it lacks.
+//!
+//! A property of the type null, which a column without values has made, gets the type of a later column in a new version.
+//! A column of text may have JSON, as a scan returns it: see [`crate::json_schema::scanned`].
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+
+use arrow_schema::{DataType, Field};
+use serde_json::{Map, Value, json};
+use strandline_registry::client::RegistryClient;
+use strandline_registry::difference::Roles;
+use strandline_registry::document::{Edits, address};
+use strandline_registry::framing::put_prefix;
+use strandline_registry::json::validate::Validator;
+use strandline_registry::json::{JsonSchema, Node};
+use strandline_registry::{Definition, Parsed, SchemaType};
+
+use crate::Error;
+use crate::avro::recipe::record_name;
+use crate::check_registers;
+use crate::decoded::VALUE;
+use crate::given::{has_objects, has_union, is_empty, merged_field};
+use crate::json_schema;
+pub use crate::json_schema::scanned::Top;
+use crate::json_schema::scanned::{Restorer, declares_value};
+use crate::json_schema::{EXACT, exact_name};
+use strandline_columns::encoder::JSON;
+use strandline_columns::types::flat;
+use strandline_json::raw;
+use strandline_json::raw::is_json;
+
+/// How many parts of a schema are looked at for one value, by references and choices.
+pub(crate) const MAX_PARTS: usize = 1000;
+
+/// How rows become values with a JSON Schema.
+#[derive(Debug)]
+pub struct Framing {
+    /// What is in front of each value.
+    pub prefix: Vec<u8>,
+    /// The schema, if rows must be checked or changed.
+    pub(crate) checked: Option<Arc<Parsed>>,
+    /// What a row becomes.
+    pub top: Top,
+}
+
+/// Returns the framing with the id of a schema that these columns fit, which is registered if there is none.
+/// A single column that is no field of an object is given as `alone`.
+///
+/// # Errors
+/// [`Error::Registry`]; [`Error::Invalid`] if no schema fits and none may be registered.
+pub async fn framing(
+    registry: &RegistryClient,
+    topic: &str,
+    columns: &[&Field],
+    alone: bool,
+) -> Result<Framing, Error> {
+    let settings = registry.settings();
+    let title = record_name(topic);
+    let subject = settings.subjects.subject(topic, &title);
+    let latest = registry.latest_version(&subject).await?;
+    let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
+    let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
+    let mut is_loose = false;
+    let described = columns.iter().map(|column| {
+        let own = described(column);
+        // The type of a column without values says nothing, and that of Python's objects is only what they have in common.
+        let is_vague = is_empty(column) || has_objects(column) && column.data_type().is_nested();
+        let misfits = |known: &JsonSchema| {
+            let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
+            property.is_some_and(|node| compare(known, node, &value_schema(&own), &mut Vec::new()) != Ok(true))
+        };
+        let is_any = is_vague && known.is_some_and(misfits);
+        is_loose |= is_any;
+        if is_any { any(&own) } else { own }
+    });
+    let described: Vec<Field> = described.collect();
+    let made = match &described[..] {
+        [column] if top.is_alone() => value_schema(column),
+        _ if top == Top::Either && !known.is_some_and(declares_value) => {
+            object(described.iter().filter(|column| column.name() != VALUE))
+        }
+        _ => object(described.iter()),
+    };
+    let mut made = made.as_object().cloned().unwrap_or_default();
+    made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
+    made.insert("title".to_owned(), title.into());
+    let made = Value::Object(made);
+    let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(Error::Invalid)?;
+    let invalid = |problem: String| Error::Invalid(format!("the columns do not fit subject {subject}: {problem}"));
+    let done = |id: i32, reader: Arc<Parsed>| {
+        let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
+        put_prefix(&mut prefix, id, None);
+        let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
+        let is_checked = is_loose
+            || matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
+            || !reader.differences(&schema, roles, false).is_empty();
+        Framing { prefix, checked: is_checked.then_some(reader), top }
+    };
+    let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
+    let mut misfit = "it does not exist".to_owned();
+    if let Some((latest, known)) = latest.as_ref().zip(known) {
+        // No row is meant as an object, so no property needs a column.
+        if top == Top::Either && columns.len() == 1 {
+            return Ok(done(latest.id, latest.parsed.clone()));
+        }
+        let mut changes = Vec::new();
+        misfit = "its values have another type".to_owned();
+        if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
+            // Rows with only nulls fit the type null as it is.
+            changes.retain(|(_, name, _)| name.is_some() || settings.registers);
+            let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
+            if let Some(name) = name {
+                misfit = format!("it does not allow the property {name:?} with the type of its column");
+            }
+            next = latest.changed(known.edited(&edits(changes))).map_err(invalid)?;
+        }
+    }
+    check_registers(registry, &subject, &misfit)?;
+    Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
+}
+
+/// Returns a column whose values may be anything.
+fn any(column: &Field) -> Field {
+    Field::new(column.name(), DataType::Utf8, true).with_metadata([("ARROW:extension:name", JSON)])
+}
+
+/// Returns a column with the type that its schema describes. Python's objects may be anything where their kinds conflict.
+fn described(column: &Field) -> Field {
+    fn marked(field: &Field) -> Field {
+        match field.data_type() {
+            DataType::Utf8 => any(field),
+            DataType::Struct(fields) => {
+                field.clone().with_data_type(DataType::Struct(fields.iter().map(|it| marked(it)).collect()))
+            }
+            DataType::List(item) => field.clone().with_data_type(DataType::List(marked(item).into())),
+            DataType::Map(entry, sorted) => field.clone().with_data_type(DataType::Map(marked(entry).into(), *sorted)),
+            _ => field.clone(),
+        }
+    }
+    if has_objects(column) && has_union(column.data_type()) { marked(&merged_field(column)) } else { column.clone() }
+}
+
+/// Returns whether the latest schema of a topic has this property.
+///
+/// # Errors
+/// The registry does not answer.
+pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, Error> {
+    let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
+    let Some(Parsed::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
+    Ok(json_schema::columns(schema).find(name).is_some())
+}
+
+/// A property that an object of the schema needs: that object, and the property's name and schema. Without a name, it is
+/// a schema of the type null, and the keywords that widen it.
+type Change<'a> = (&'a Value, Option<String>, Value);
+
+fn edits(changes: Vec<Change<'_>>) -> Edits {
+    let mut edits = Edits::new();
+    for (object, name, property) in changes {
+        let Some(name) = name else {
+            let own = edits.entry(address(object)).or_default();
+            own.insert("type".to_owned(), json!(["null", "boolean", "number", "string", "array", "object"]));
+            own.extend(property.as_object().cloned().unwrap_or_default());
+            continue;
+        };
+        if object["properties"].is_object() {
+            edits.entry(address(&object["properties"])).or_default().insert(name, property);
+        } else {
+            edits.entry(address(object)).or_default().entry("properties").or_insert(json!({}))[name] = property;
+        }
+    }
+    edits
+}
+
+/// Returns whether these parts allow objects or lists, and no strings.
+fn is_nested(parts: &[Node<'_>]) -> bool {
+    let has = |name: &str| parts.iter().flat_map(|part| types(part.value)).any(|own| own == name);
+    (has("object") || has("array")) && !has("string")
+}
+
+/// Returns a part of a schema with those that its references and choices lead to.
+pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
+    let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
+    while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
+        let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
+        found.extend(target.filter(|target| targets.insert(address(target.value))));
+        let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value[keyword].as_array());
+        found.extend(lists.flatten().map(|value| Node { value, ..node }));
+        at += 1;
+    }
+    found
+}
+
+/// Returns the first schema that `get` finds in these parts.
+fn inner<'a>(parts: &[Node<'a>], get: impl Fn(&'a Value) -> &'a Value) -> Option<Node<'a>> {
+    parts.iter().map(|part| Node { value: get(part.value), ..*part }).find(|inner| !inner.value.is_null())
+}
+
+/// Returns the types that a schema names; an integer is a number.
+pub(crate) fn types(schema: &Value) -> impl Iterator<Item = &str> {
+    let names = schema["type"].as_array().into_iter().flatten().chain([&schema["type"]]).filter_map(Value::as_str);
+    names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
+}
+
+/// Returns what the strings of a schema mean, if [`EXACT`] says so.
+fn meaning(schema: &Value) -> Option<&'static str> {
+    let name = schema[EXACT].as_str()?.trim_start_matches("local-").split('-').next()?;
+    ["bytes", "date", "timestamp", "time", "duration"].into_iter().find(|known| *known == name)
+}
+
+/// Checks that a column which is written as strings means the same as the strings of these parts. A plain string takes any,
+/// because schemas of other programs and of earlier releases have no marks.
+fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
+    let own = meaning(made);
+    let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
+    let is_plain = |part: &Node<'_>| meaning(part.value).is_none() && types(part.value).any(|name| name == "string");
+    let allows_text = marked.is_empty() || parts.iter().any(is_plain);
+    if own.is_some_and(|own| marked.contains(&own)) || allows_text {
+        return Ok(());
+    }
+    let (own, known) = (own.unwrap_or("text"), marked.first().copied().unwrap_or("text"));
+    Err(format!(
+        "the column has {own}, and the schema has {known}: cast it, or register a version with another {EXACT:?}"
+    ))
+}
+
+/// Returns whether the schema of a column has bytes at any depth.
+fn has_bytes(made: &Value) -> bool {
+    let properties = made["properties"].as_object().into_iter().flat_map(Map::values);
+    let mut inner = properties.chain(made.get("items")).chain(made.get("additionalProperties"));
+    meaning(made) == Some("bytes") || inner.any(has_bytes)
+}
+
+/// Returns whether a part of a schema allows the kind of a column, whose own schema is `made`, and adds the properties that
+/// it needs for that.
+///
+/// # Errors
+/// A required property has no column, a property is needed in a referenced schema, or strings would get another
+/// meaning, which a registry does not notice.
+fn compare<'a>(
+    schema: &'a JsonSchema,
+    node: Node<'a>,
+    made: &Value,
+    changes: &mut Vec<Change<'a>>,
+) -> Result<bool, String> {
+    let is_null = |schema: &Value| schema["type"] == "null" || schema["type"] == json!(["null"]);
+    if is_null(node.value) && !is_null(made) && node.document == 0 {
+        changes.push((node.value, None, made.clone()));
+        return Ok(true);
+    }
+    let parts = parts(schema, node);
+    let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
+    if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
+        let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
+        return Ok(is_text && json_schema::is_json_text(schema, node));
+    }
+    if types(made).eq(["string"]) {
+        check_strings(&parts, made)?;
+    }
+    let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
+    if let Some(values) = values.filter(|_| made["additionalProperties"].is_object()) {
+        // Each row is checked for the types of its values.
+        let mut own = Vec::new();
+        compare(schema, values, &made["additionalProperties"], &mut own)?;
+        changes.extend(own.into_iter().filter(|(_, name, _)| name.is_none()));
+    }
+    if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
+        return compare(schema, items, &made["items"], changes);
+    }
+    let objects: Vec<_> = parts
+        .iter()
+        .filter(|part| part.value["properties"].is_object() || part.value["additionalProperties"] == false)
+        .collect();
+    if objects.is_empty() && values.is_none() && meaning(made).is_none() && has_bytes(made) {
+        return Err(format!("the column has bytes, which the schema lacks: cast them, or mark them with {EXACT:?}"));
+    }
+    // Among several objects, each row is checked for the one that it fits.
+    let ([object], Some(columns)) = (&objects[..], made["properties"].as_object()) else { return Ok(true) };
+    let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    if let Some(name) = required.find(|name| !columns.contains_key(*name)) {
+        return Err(format!("property {name:?} is required and has no column: add the column"));
+    }
+    let is_closed = object.value["additionalProperties"] == false && object.value["patternProperties"].is_null();
+    for (name, column) in columns {
+        let fits = match object.value["properties"].get(name) {
+            Some(value) => compare(schema, Node { value, ..**object }, column, changes)
+                .map_err(|problem| format!("{name}: {problem}"))?,
+            // Without a property that marks them, bytes would be read as text.
+            None => !is_closed && !has_bytes(column),
+        };
+        match (fits, object.document) {
+            (true, _) => {}
+            (false, 0) => changes.push((object.value, Some(name.clone()), column.clone())),
+            (false, _) => return Err(format!("property {name:?} is needed in a referenced schema: change that one")),
+        }
+    }
+    Ok(true)
+}
+
+/// Checks rows against a schema.
+pub struct Checker<'a> {
+    schema: &'a JsonSchema,
+    validator: Validator<'a>,
+    restorer: Option<Restorer<'a>>,
+}
+
+impl<'a> Checker<'a> {
+    /// Creates it for these columns; `None` if their rows need no check.
+    pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<Checker<'a>> {
+        let Parsed::Json(schema) = framing.checked.as_deref()? else { return None };
+        Some(Checker {
+            schema,
+            validator: Validator::new(schema),
+            restorer: Restorer::new(schema, columns, framing.top),
+        })
+    }
+
+    /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow, and the quotes
+    /// around JSON. The first text that may be meant otherwise sets `warning`.
+    ///
+    /// # Errors
+    /// The condition that it breaks.
+    pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), String> {
+        let root = self.schema.root();
+        if let Some(restorer) = &self.restorer {
+            let json = buffer.split_off(start);
+            restorer.write(&json, &mut (&mut self.validator, warning), buffer)?;
+        }
+        if self.validator.check(root, &buffer[start..]).is_ok() {
+            return Ok(());
+        }
+        let json = buffer.split_off(start);
+        self.mend(Some(root), &json, buffer);
+        self.validator.check(root, &buffer[start..])
+    }
+
+    fn mend(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
+        let Some(node) = node else { return out.extend_from_slice(json) };
+        if let Some(members) = raw::members(json) {
+            let parts = parts(self.schema, node);
+            out.push(b'{');
+            for (name, value) in members {
+                let own = inner(&parts, |part| &part["properties"][&*name]);
+                let own = own.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
+                if value != b"null" || own.is_none_or(|own| self.validator.check(own, b"null").is_ok()) {
+                    raw::put_name(out, &name);
+                    self.mend(own, value, out);
+                }
+            }
+            out.push(b'}');
+        } else if let Some(items) = raw::items(json) {
+            let own = inner(&parts(self.schema, node), |part| &part["items"]);
+            out.push(b'[');
+            for (index, item) in items.into_iter().enumerate() {
+                out.extend((index > 0).then_some(b','));
+                self.mend(own, item, out);
+            }
+            out.push(b']');
+        } else if let Some(text) = raw::string(json)
+            && text.trim_start().starts_with(['{', '['])
+            && is_json(text.as_bytes())
+            && is_nested(&parts(self.schema, node))
+        {
+            out.extend_from_slice(text.trim().as_bytes());
+        } else {
+            out.extend_from_slice(json);
+        }
+    }
+}
+
+/// Returns the schema of an object with these columns.
+fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
+    let properties: Map<String, Value> = columns.map(|column| (column.name().clone(), value_schema(column))).collect();
+    json!({"type": "object", "properties": properties, "additionalProperties": false})
+}
+
+/// Returns the schema of a column's values, as [`strandline_columns::encoder`] writes them.
+fn value_schema(column: &Field) -> Value {
+    let mut schema = plain_schema(column);
+    if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {
+        schema[EXACT] = name.into();
+    }
+    schema
+}
+
+fn plain_schema(column: &Field) -> Value {
+    use DataType::*;
+    let kind = flat(column.data_type());
+    let or_null = |name: &str| json!({"type": [name, "null"]});
+    let formatted = |format: &str| json!({"type": ["string", "null"], "format": format});
+    match (column.extension_type_name(), &kind) {
+        (Some(JSON), _) | (_, Union(..)) => json!({}),
+        (Some("arrow.uuid"), _) => formatted("uuid"),
+        (Some("arrow.bool8"), _) | (_, Boolean) => or_null("boolean"),
+        (_, Null) => json!({"type": "null"}),
+        (_, kind) if kind.is_integer() => or_null("integer"),
+        (_, kind) if kind.is_numeric() => or_null("number"),
+        (_, Date32) => formatted("date"),
+        (_, Timestamp(_, Some(_))) => formatted("date-time"),
+        (_, List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _)) => {
+            json!({"type": ["array", "null"], "items": value_schema(item)})
+        }
+        (_, Map(entry, _)) => {
+            let Struct(pair) = entry.data_type() else { return or_null("object") };
+            json!({"type": ["object", "null"], "additionalProperties": pair.last().map(|value| value_schema(value))})
+        }
+        (_, Struct(fields)) => {
+            let mut schema = object(fields.iter().map(|field| field.as_ref()));
+            schema["type"] = json!(["object", "null"]);
+            schema
+        }
+        _ => or_null("string"),
+    }
+}

@@ -1,0 +1,146 @@
+//! How the values of one schema become the columns of a scan, in any language and any form.
+
+use std::borrow::Cow;
+
+use arrow_schema::Fields;
+use strandline_registry::Parsed;
+use strandline_registry::framing::{self, Framed};
+use strandline_registry::protobuf::wire::Value;
+
+use super::columns;
+use crate::avro::plan::{Targets, Top, Whole};
+use crate::catalog::Form;
+use crate::cells::Cells;
+use crate::debezium::connect::{Changes, Connect};
+use crate::decoded::{Decoded, KEY, NO_MESSAGE, VALUE};
+use crate::json_schema::values::Preparer;
+use crate::json_text::json_text;
+use crate::{avro, debezium, json_schema, protobuf};
+
+const OTHER_TYPE: &str = "its schema has another type than the others";
+
+/// A schema that is compiled for columns.
+pub(crate) enum Read {
+    Avro(Whole),
+    Change(debezium::Plan),
+    Message(protobuf::plan::Plan),
+    /// The whole message in the first column.
+    SingleMessage(protobuf::plan::Read),
+    Json(AsJson),
+}
+
+/// How a value becomes an object for the decoder of JSON.
+pub(crate) enum AsJson {
+    /// It has a JSON Schema.
+    Value(Preparer),
+    /// It is a change in JSON, with rows of this type.
+    Change(Connect),
+    /// It is a change in Avro or Protobuf whose rows are texts with JSON.
+    Documents,
+}
+
+impl AsJson {
+    /// Returns how the values of a schema become objects; `None` if they are read into cells.
+    pub(crate) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
+        match (schema, form) {
+            (Parsed::Json(schema), Form::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
+            (Parsed::Json(schema), Form::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
+            (Parsed::Json(schema), _) => {
+                Some(AsJson::Value(Preparer::new(schema, json_schema::is_single(schema).then_some(VALUE))))
+            }
+            (_, Form::Debezium) => {
+                let fields = columns::columns(schema, indexes, Form::Value)?;
+                let is_change = fields.find(debezium::OPERATION).is_some();
+                (is_change && debezium::row_columns(&fields).is_none()).then_some(AsJson::Documents)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the object of a value; `None` for a tombstone.
+    pub(crate) fn object<'a>(
+        &self,
+        schema: &Parsed,
+        framed: Framed<'a>,
+        changes: &mut Changes,
+    ) -> Result<Option<Cow<'a, [u8]>>, String> {
+        let object = match self {
+            AsJson::Value(preparer) => {
+                let Parsed::Json(schema) = schema else { return Err(OTHER_TYPE.to_owned()) };
+                return preparer.object(schema, framed.data).map(Some);
+            }
+            AsJson::Change(row) => changes.flattened(framed.data, Some(row))?,
+            AsJson::Documents => changes.flattened(json_text(schema, framed)?.as_bytes(), None)?,
+        };
+        Ok(object.map(Cow::Owned))
+    }
+}
+
+impl Read {
+    /// Compiles a schema for these columns. The fields of the value that have none are added to `lacks`.
+    pub(crate) fn compile(
+        schema: &Parsed,
+        form: Form,
+        indexes: &[u8],
+        columns: &Fields,
+        cells: &mut [Cells],
+        lacks: &mut Vec<String>,
+    ) -> Decoded<Read> {
+        if let Some(mut how) = AsJson::of(schema, form, indexes) {
+            if let AsJson::Value(preparer) = &mut how {
+                preparer.select(columns);
+            }
+            return Ok(Read::Json(how));
+        }
+        let no_column = "there is no column for it";
+        match (schema, form) {
+            (Parsed::Avro(schema), Form::Debezium) => {
+                debezium::Plan::avro(schema, columns, cells, lacks).map(Read::Change)
+            }
+            (Parsed::Avro(schema), Form::Value) => avro::plan::whole(schema, columns, cells, lacks).map(Read::Avro),
+            (Parsed::Avro(schema), Form::Key) => {
+                let read = avro::plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
+                Ok(Read::Avro(Whole::One(Top::Column(0, read))))
+            }
+            (Parsed::Protobuf(schema), _) => {
+                let (name, message) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
+                match form {
+                    Form::Debezium => {
+                        debezium::Plan::protobuf(schema, &name, message, columns, cells, lacks).map(Read::Change)
+                    }
+                    Form::Value => {
+                        protobuf::plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
+                            .map(Read::Message)
+                    }
+                    Form::Key => protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
+                        .map(Read::SingleMessage),
+                }
+            }
+            (Parsed::Json(_), _) => Err(OTHER_TYPE),
+        }
+    }
+
+    /// Reads a value into the next row of the columns. Returns by how many bytes it has grown them besides that row.
+    #[inline]
+    pub(crate) fn decode(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+        match (schema, self) {
+            (Parsed::Avro(schema), Read::Avro(whole)) => {
+                let mut input = avro::Input::new(schema, data);
+                input.whole(whole, cells, row)?;
+                input.end()
+            }
+            (Parsed::Protobuf(schema), Read::Message(plan)) => {
+                let input = protobuf::Input::new(schema, data);
+                input.message(data, plan, cells, row, 0)?;
+                input.budget.end()
+            }
+            (Parsed::Protobuf(schema), Read::SingleMessage(read)) => {
+                let input = protobuf::Input::new(schema, data);
+                cells.iter_mut().try_for_each(|key| input.one(read, Value::Bytes(data), key, 0))?;
+                input.budget.end()
+            }
+            (schema, Read::Change(plan)) => plan.read(schema, data, cells, row),
+            _ => Err(OTHER_TYPE),
+        }
+    }
+}

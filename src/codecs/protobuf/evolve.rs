@@ -1,0 +1,227 @@
+//! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Fields};
+use strandline_registry::Parsed;
+use strandline_registry::protobuf::descriptor::json_name;
+use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
+use strandline_registry::protobuf::names::full;
+use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
+
+use crate::protobuf::types::special;
+use strandline_columns::types::flat;
+use strandline_columns::types::{item_of, pair_of};
+
+/// The names and types of a frame's columns, or of a struct's fields.
+pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
+
+pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
+    fields.iter().map(|field| (field.name().as_str(), field.data_type())).collect()
+}
+
+/// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
+pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
+    match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
+        FieldType::Named(name) | FieldType::Group(name) => schema.resolve(name, scope),
+        _ => None,
+    }
+}
+
+/// What new fields depend on, and what they need.
+struct Added {
+    syntax: Syntax,
+    imports: Vec<&'static str>,
+}
+
+/// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
+/// `history` has the earlier versions.
+pub(crate) fn extended(
+    schema: &ProtoSchema,
+    path: &[usize],
+    columns: &Columns<'_>,
+    history: &[Arc<Parsed>],
+) -> Result<String, String> {
+    let mut file = schema.written().clone();
+    let mut added = Added { syntax: file.syntax.clone(), imports: Vec::new() };
+    let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
+    let owned =
+        |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
+    let mut waiting = vec![(name.clone(), owned(columns))];
+    while let Some((scope, columns)) = waiting.pop() {
+        let Some(Found::Message(message)) = schema.get(&scope) else { continue };
+        let mut new = Vec::new();
+        for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
+            let Some(field) = schema.fields(&scope, message).find(|field| field.name == *name) else {
+                new.push((name.as_str(), kind));
+                continue;
+            };
+            let inner = item_of(kind).map(|item| item.data_type()).or(pair_of(kind).map(|(_, value)| value));
+            if let (DataType::Struct(fields), Some(name)) =
+                (flat(inner.unwrap_or(kind)), message_of(schema, field, &scope))
+            {
+                waiting.push((name.to_owned(), owned(&named(&fields))));
+            }
+        }
+        match (find(&mut file.messages, &file.package, &scope), new.first()) {
+            (Some(message), _) => {
+                let earlier = earlier(history, &scope, (scope == name).then_some(path));
+                add_fields(message, &new, &earlier, &mut added)?;
+            }
+            (None, Some((name, _))) => {
+                return Err(format!(
+                    "message {scope} has no field {name:?}, and it is defined in an imported file: change that one"
+                ));
+            }
+            (None, None) => {}
+        }
+    }
+    for path in added.imports {
+        if !file.imports.iter().any(|import| import.path == path) {
+            file.imports.push(Import { path: path.to_owned(), kind: None });
+        }
+    }
+    Ok(file.text())
+}
+
+/// Returns the earlier versions of a message: those with its name, and otherwise those with its indexes in the file.
+fn earlier<'a>(history: &'a [Arc<Parsed>], name: &str, path: Option<&[usize]>) -> Vec<&'a Message> {
+    let messages = history.iter().filter_map(|version| {
+        let Parsed::Protobuf(schema) = &**version else { return None };
+        match schema.get(name) {
+            Some(Found::Message(message)) => Some(message),
+            _ => schema.message_at(path?).map(|(_, message)| message),
+        }
+    });
+    messages.collect()
+}
+
+fn find<'a>(messages: &'a mut [Message], scope: &str, wanted: &str) -> Option<&'a mut Message> {
+    messages.iter_mut().find_map(|message| match full(scope, &message.name) {
+        name if name == wanted => Some(message),
+        name => find(&mut message.messages, &name, wanted),
+    })
+}
+
+/// Adds fields with numbers that no earlier version has: its records would show their values in the new fields.
+fn add_fields(
+    message: &mut Message,
+    columns: &Columns<'_>,
+    earlier: &[&Message],
+    added: &mut Added,
+) -> Result<(), String> {
+    let mut in_json: HashMap<String, String> =
+        message.fields.iter().flat_map(|field| json_names(field).map(|name| (name, field.name.clone()))).collect();
+    for (name, kind) in columns {
+        if message.fields.iter().any(|field| field.name == *name) {
+            continue;
+        }
+        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
+            let problem = "a field of Protobuf has letters without accents, digits and underscores";
+            return Err(format!("column {name:?}: {problem}: rename it"));
+        }
+        if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()) {
+            let problem = format!("field {other:?} has the same JSON name, {:?}", json_name(name));
+            return Err(format!("column {name:?}: {problem}, which Protobuf does not allow: rename the column"));
+        }
+        let (label, kind) = field_type(message, name, kind, added)?;
+        let (label, options) = match (&added.syntax, label, &kind) {
+            (Syntax::Proto2, None, FieldType::Named(_)) => (Some(Label::Optional), Vec::new()),
+            // Editions have no such label, and the file may have implicit presence.
+            (Syntax::Edition(_), Some(Label::Optional), _) => (
+                None,
+                vec![ProtoOption { name: "features.field_presence".into(), value: Constant::Word("EXPLICIT".into()) }],
+            ),
+            _ => (label, Vec::new()),
+        };
+        let versions = || earlier.iter().copied().chain([&*message]);
+        let mut number = versions().flat_map(|it| &it.fields).map(|it| it.number).max().unwrap_or(0).saturating_add(1);
+        let taken =
+            || versions().flat_map(|it| it.reserved.iter().chain(&it.extension_ranges)).chain(&[(19_000, 19_999)]);
+        while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
+            number = last.checked_add(1).ok_or("its message has no free field number")?;
+        }
+        let (name, doc) = ((*name).to_owned(), String::new());
+        message.fields.push(Field { name, number, label, kind, oneof: None, doc, options });
+    }
+    Ok(())
+}
+
+/// Returns the default JSON name of a field, and that of its option `json_name`. protoc refuses a conflict with either.
+fn json_names(field: &Field) -> impl Iterator<Item = String> {
+    let own = field.options.iter().filter_map(|option| match &option.value {
+        Constant::Text(text) if option.name == "json_name" => Some(String::from_utf8_lossy(text).into_owned()),
+        _ => None,
+    });
+    own.chain([json_name(&field.name)])
+}
+
+/// Returns the label and type of a new field. The type of a struct is added to the message.
+fn field_type(
+    message: &mut Message,
+    column: &str,
+    kind: &DataType,
+    added: &mut Added,
+) -> Result<(Option<Label>, FieldType), String> {
+    use DataType::*;
+    let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
+    let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
+    match flat(kind) {
+        Boolean => scalar(Scalar::Bool),
+        Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
+        Int64 => scalar(Scalar::Int64),
+        UInt32 => scalar(Scalar::Uint32),
+        UInt64 => scalar(Scalar::Uint64),
+        Float16 | Float32 => scalar(Scalar::Float),
+        Float64 => scalar(Scalar::Double),
+        Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
+        Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
+        Timestamp(..) => {
+            added.imports.push("google/protobuf/timestamp.proto");
+            known("Timestamp")
+        }
+        Duration(_) => {
+            added.imports.push("google/protobuf/duration.proto");
+            known("Duration")
+        }
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
+            match field_type(message, column, item.data_type(), added)? {
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
+                    Err(format!("column {column:?} has lists in lists, which Protobuf lacks: put each into a struct"))
+                }
+                (_, kind) => Ok((Some(Label::Repeated), kind)),
+            }
+        }
+        Map(entry, _) => {
+            let Struct(pair) = entry.data_type() else {
+                return Err(format!("column {column:?} is a map without pairs"));
+            };
+            let [key, value] = &pair[..] else { return Err(format!("column {column:?} is a map without pairs")) };
+            let key = field_type(message, column, key.data_type(), added)?.1;
+            let FieldType::Scalar(key) = key else {
+                return Err(format!("column {column:?} is a map whose keys are neither texts nor numbers"));
+            };
+            match field_type(message, column, value.data_type(), added)? {
+                (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => {
+                    Err(format!("column {column:?} has lists in a map, which Protobuf lacks: put each into a struct"))
+                }
+                (_, value) => Ok((None, FieldType::Map(key, Box::new(value)))),
+            }
+        }
+        Struct(fields) => {
+            let mut inner = Message { name: format!("{column}_value"), ..Message::default() };
+            while message.messages.iter().any(|known| known.name == inner.name) {
+                inner.name.push('_');
+            }
+            add_fields(&mut inner, &named(&fields), &[], added)?;
+            let name = inner.name.clone();
+            message.messages.push(inner);
+            Ok((None, FieldType::Named(name)))
+        }
+        other => {
+            Err(format!("column {column:?} is {other}, which Protobuf does not have: cast it to text or a number"))
+        }
+    }
+}

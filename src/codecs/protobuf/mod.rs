@@ -1,0 +1,343 @@
+//! Protobuf messages to columns.
+//!
+//! A message is read from its bytes straight into the cells, as [`protobuf_plan`](super::protobuf_plan) has compiled it.
+
+mod evolve;
+mod fields;
+mod message;
+pub(crate) mod plan;
+mod text;
+pub(crate) mod types;
+pub(crate) mod write;
+
+use std::collections::HashMap;
+
+use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint};
+use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
+
+use crate::budget::Budget;
+use crate::cells::{Cells, Store};
+use crate::decoded::{Decoded, MISFIT};
+use crate::protobuf::fields::{WRONG, integer, next, scalar_json};
+use crate::protobuf::plan::{Plan, Read, Shape};
+use crate::texts::text;
+
+/// How deep a value may contain others.
+pub(crate) const MAX_DEPTH: usize = 100;
+pub(crate) const DEEP: &str = "its messages are nested more than 100 deep";
+
+/// Reads messages of a schema.
+pub(crate) struct Input<'s> {
+    pub(crate) schema: &'s ProtoSchema,
+    pub(crate) budget: Budget,
+}
+
+impl<'s> Input<'s> {
+    /// Begins to read a value.
+    #[inline]
+    pub(crate) fn new(schema: &'s ProtoSchema, data: &[u8]) -> Input<'s> {
+        Input { schema, budget: Budget::of(data) }
+    }
+
+    /// Returns a message as Protobuf's parsers understand it: of a oneof only the last field counts, and the pieces of an
+    /// inner message are one message.
+    #[cold]
+    pub(crate) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
+        self.budget.work(bytes.len() + message.fields.len())?;
+        let fields: HashMap<u32, &Field> =
+            self.schema.fields(name, message).map(|it| (it.number.unsigned_abs(), it)).collect();
+        let (mut out, mut reader) = (Vec::new(), Reader::new(bytes));
+        // The single fields, by their oneof or their own number, each with the bytes of its pieces.
+        type Single<'a> = (u32, Value<'a>, Vec<u8>);
+        let mut singles: HashMap<(Option<usize>, u32), Single<'_>> = HashMap::new();
+        while let Some((number, value)) = next(&mut reader)? {
+            let Some(field) = fields.get(&number) else { continue };
+            if field.is_repeated() || matches!(field.kind, FieldType::Map(..)) {
+                put(&mut out, number, value);
+                continue;
+            }
+            let key = (field.oneof, if field.oneof.is_some() { 0 } else { number });
+            let known = singles.entry(key).or_insert((number, value, Vec::new()));
+            if known.0 != number || matches!(field.kind, FieldType::Scalar(_)) {
+                known.2.clear();
+            }
+            (known.0, known.1) = (number, value);
+            if let Value::Bytes(piece) = value {
+                known.2.extend_from_slice(piece);
+            }
+        }
+        for (number, value, pieces) in singles.values() {
+            put(&mut out, *number, if let Value::Bytes(_) = value { Value::Bytes(pieces) } else { *value });
+        }
+        Ok(out)
+    }
+
+    /// Reads a message into its columns, which all have `row` cells before it.
+    pub(crate) fn message(&self, bytes: &[u8], plan: &Plan, cells: &mut [Cells], row: usize, depth: usize) -> Decoded {
+        let merged;
+        let mut reader = Reader::new(bytes);
+        if plan.has_conflict(bytes)?
+            && let Some(Found::Message(message)) = self.schema.get(&plan.name)
+        {
+            merged = self.merged(&plan.name, message, bytes)?;
+            reader = Reader::new(&merged);
+        }
+        while let Some((number, value)) = next(&mut reader)? {
+            let Some(column) = plan.column(number) else { continue };
+            let cells = &mut cells[column.index];
+            match (column.shape, &mut cells.store) {
+                (Shape::Optional | Shape::Plain, _) => {
+                    // Of several values the last one counts.
+                    if cells.len() > row {
+                        cells.truncate(row);
+                    }
+                    self.one(&column.read, value, cells, depth)?;
+                }
+                (Shape::Repeated, Store::List(_, items)) => self.repeated(&column.read, value, items, depth)?,
+                (Shape::Map(key), Store::Map(_, keys, values)) => {
+                    let Value::Bytes(entry) = value else { return Err(WRONG) };
+                    self.pair(entry, key, &column.read, keys, values, depth)?;
+                }
+                (Shape::Json, _) => {}
+                (Shape::Item { .. }, Store::List(_, items)) => self.one(&column.read, value, items, depth)?,
+                _ => return Err(MISFIT),
+            }
+        }
+        for column in &plan.columns {
+            let cells = &mut cells[column.index];
+            match column.shape {
+                Shape::Repeated | Shape::Map(_) => cells.done_list(),
+                Shape::Item { is_plain } => self.single_item(&column.read, is_plain, cells)?,
+                Shape::Json => self.field_text(&plan.name, column.number, bytes, cells, depth)?,
+                Shape::Plain if cells.len() == row => self.default(&column.read, cells)?,
+                Shape::Optional if cells.len() == row => cells.push_null(),
+                _ => {}
+            }
+        }
+        plan.missing.iter().for_each(|index| cells[*index].push_null());
+        Ok(())
+    }
+
+    /// Completes a list for a single field of a version in which it is not repeated.
+    #[cold]
+    fn single_item(&self, read: &Read, is_plain: bool, cells: &mut Cells) -> Decoded {
+        let Store::List(ends, items) = &mut cells.store else { return Err(MISFIT) };
+        match (items.len() > ends.last().map_or(0, |end| *end as usize), is_plain) {
+            (true, _) => {}
+            (false, true) => self.default(read, items)?,
+            (false, false) => {
+                cells.push_null();
+                return Ok(());
+            }
+        }
+        cells.done_list();
+        Ok(())
+    }
+
+    fn pair(
+        &self,
+        entry: &[u8],
+        key: Scalar,
+        read: &Read,
+        keys: &mut Cells,
+        values: &mut Cells,
+        depth: usize,
+    ) -> Decoded {
+        self.budget.grow(values.width())?;
+        let [own_key, own_value] = entry_of(entry)?;
+        for (read, value, cells) in [(&Read::Scalar(key), own_key, keys), (read, own_value, values)] {
+            match value {
+                Some(value) => self.one(read, value, cells, depth)?,
+                None => self.default(read, cells)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn repeated(&self, read: &Read, value: Value<'_>, items: &mut Cells, depth: usize) -> Decoded {
+        let scalar = match read {
+            Read::Scalar(scalar) if !matches!(scalar, Scalar::String | Scalar::Bytes) => *scalar,
+            Read::Enum(_) | Read::Name(_) => Scalar::Int32,
+            _ => return self.budget.grow(items.width()).and_then(|()| self.one(read, value, items, depth)),
+        };
+        let Value::Bytes(packed) = value else { return self.one(read, value, items, depth) };
+        unpack(scalar, packed, |value| self.one(read, value, items, depth))
+    }
+
+    /// Reads one value into a cell.
+    #[inline]
+    pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
+        match (read, value, &mut cells.store) {
+            (Read::Scalar(one), value, _) => return self.scalar(*one, value, cells),
+            (Read::Enum(known), Value::Varint(number), Store::Symbols(keys, symbols)) => {
+                let number = number as i32;
+                let key = known.iter().find(|(known, _)| *known == number).map(|(_, key)| *key);
+                keys.push(key.unwrap_or_else(|| symbols.key(&number.to_string())));
+            }
+            (Read::Name(known), Value::Varint(number), Store::Text(run)) => {
+                let number = number as i32;
+                let name =
+                    known.iter().find(|(known, _)| *known == number).map_or(number.to_string(), |it| it.1.clone());
+                self.budget.grow(name.len())?;
+                text(&name, &mut run.bytes, 0);
+                cells.done_run();
+                return Ok(());
+            }
+            (Read::Time(unit, range), Value::Bytes(bytes), Store::I64(values)) => match in_unit(bytes, *unit)? {
+                Some(number) if range.contains(&number) => values.push(number),
+                _ => return self.overflow(cells),
+            },
+            (Read::Wrapper(one), Value::Bytes(bytes), _) => {
+                return match entry_of(bytes)? {
+                    [Some(value), _] => self.scalar(*one, value, cells),
+                    _ => self.default(&Read::Scalar(*one), cells),
+                };
+            }
+            (Read::Message(plan), Value::Bytes(bytes), Store::Struct(columns)) => {
+                let row = columns.first().map_or(0, Cells::len);
+                self.message(bytes, plan, columns, row, depth + 1)?;
+            }
+            (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),
+            (Read::Json(name), Value::Bytes(bytes), Store::Text(run)) => {
+                self.cell_json(name, bytes, &mut run.bytes, depth + 1)?;
+                cells.done_run();
+                return Ok(());
+            }
+            _ => return Err(WRONG),
+        }
+        cells.done();
+        Ok(())
+    }
+
+    /// Adds the value that a field has if it was not sent.
+    fn default(&self, read: &Read, cells: &mut Cells) -> Decoded {
+        let value = match read {
+            Read::Scalar(scalar) => zero(*scalar),
+            Read::Enum(_) | Read::Name(_) => Value::Varint(0),
+            // An empty message: the value of a map without one.
+            _ => Value::Bytes(&[]),
+        };
+        self.one(read, value, cells, 0)
+    }
+
+    /// Adds a null cell for a value that its column cannot hold.
+    #[cold]
+    fn overflow(&self, cells: &mut Cells) -> Decoded {
+        self.budget.overflow();
+        cells.overflow();
+        Ok(())
+    }
+
+    #[inline]
+    fn scalar(&self, kind: Scalar, value: Value<'_>, cells: &mut Cells) -> Decoded {
+        match (&mut cells.store, integer(kind, value), value) {
+            // The plan has checked that the type of the column holds each number of the field's type.
+            (Store::I32(values), Some(number), _) => values.push(number as i32),
+            (Store::I64(values), Some(number), _) => values.push(number as i64),
+            (Store::U32(values), Some(number), _) => values.push(number as u32),
+            (Store::U64(values), Some(number), _) => values.push(number as u64),
+            (Store::I128(values), Some(number), _) => values.push(number),
+            (Store::Bool(values), Some(number), _) => values.append(number != 0),
+            (Store::F64(values), Some(number), _) if number as f64 as i128 == number => values.push(number as f64),
+            (Store::F64(_), Some(_), _) => return self.overflow(cells),
+            (Store::F32(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => values.push(f32::from_bits(bits)),
+            (Store::F64(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => {
+                values.push(f32::from_bits(bits).into())
+            }
+            (Store::F64(values), _, Value::Fixed64(bits)) if kind == Scalar::Double => {
+                values.push(f64::from_bits(bits))
+            }
+            (Store::Text(run), _, Value::Bytes(bytes)) if kind == Scalar::String => {
+                std::str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")?;
+                run.bytes.extend_from_slice(bytes);
+                cells.done_run();
+                return Ok(());
+            }
+            (Store::Binary(run), _, Value::Bytes(bytes)) => {
+                run.bytes.extend_from_slice(bytes);
+                cells.done_run();
+                return Ok(());
+            }
+            (Store::Text(run), ..) => {
+                scalar_json(kind, value, &mut run.bytes, 0)?;
+                cells.done_run();
+                return Ok(());
+            }
+            _ => return Err(WRONG),
+        }
+        cells.done();
+        Ok(())
+    }
+}
+
+/// Calls `each` for the numbers that are packed into one value, whatever the schema says about that.
+pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(Value<'a>) -> Decoded) -> Decoded {
+    let mut reader = Reader::new(packed);
+    while !reader.rest().is_empty() {
+        let value = match scalar {
+            Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64 => {
+                reader.take().map(|bytes| Value::Fixed64(u64::from_le_bytes(bytes)))
+            }
+            Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32 => {
+                reader.take().map(|bytes| Value::Fixed32(u32::from_le_bytes(bytes)))
+            }
+            _ => reader.varint().map(Value::Varint),
+        };
+        each(value.ok_or("packed numbers are cut")?)?;
+    }
+    Ok(())
+}
+
+/// Returns the default of a type as if it was sent.
+#[inline]
+pub(crate) fn zero(kind: Scalar) -> Value<'static> {
+    match kind {
+        Scalar::Double | Scalar::Fixed64 | Scalar::Sfixed64 => Value::Fixed64(0),
+        Scalar::Float | Scalar::Fixed32 | Scalar::Sfixed32 => Value::Fixed32(0),
+        Scalar::String | Scalar::Bytes => Value::Bytes(&[]),
+        _ => Value::Varint(0),
+    }
+}
+
+fn put(out: &mut Vec<u8>, number: u32, value: Value<'_>) {
+    let mut fixed = |kind: u64, bytes: &[u8]| {
+        put_varint(out, u64::from(number) << 3 | kind);
+        out.extend_from_slice(bytes);
+    };
+    match value {
+        Value::Fixed64(bits) => fixed(1, &bits.to_le_bytes()),
+        Value::Fixed32(bits) => fixed(5, &bits.to_le_bytes()),
+        Value::Varint(value) => put_number(out, number, value),
+        Value::Bytes(bytes) => put_bytes(out, number, bytes),
+        Value::StartGroup | Value::EndGroup => {}
+    }
+}
+
+/// Returns the fields 1 and 2 of a message: the key and value of an entry, or the seconds and nanoseconds of a time.
+#[inline]
+pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
+    let (mut found, mut reader) = ([None; 2], Reader::new(bytes));
+    while let Some((number, value)) = next(&mut reader)? {
+        if let 1 | 2 = number {
+            found[number as usize - 1] = Some(value);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the seconds and nanoseconds of a `Timestamp` or a `Duration`.
+#[inline]
+pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
+    match entry_of(bytes)?.map(|part| part.unwrap_or(Value::Varint(0))) {
+        [Value::Varint(seconds), Value::Varint(nanos)] => Ok((seconds as i64, (nanos as i32).into())),
+        _ => Err(WRONG),
+    }
+}
+
+/// Returns a `Timestamp` or a `Duration` in units of this many nanoseconds; `None` if that is no int64.
+#[inline]
+fn in_unit(bytes: &[u8], unit: i64) -> Decoded<Option<i64>> {
+    let (seconds, nanos) = time_of(bytes)?;
+    let whole = i128::from(seconds) * i128::from(1_000_000_000 / unit) + i128::from(nanos / unit);
+    Ok(i64::try_from(whole).ok().filter(|_| nanos % unit == 0))
+}

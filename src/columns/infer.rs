@@ -1,0 +1,236 @@
+//! Infers the columns for JSON values.
+//!
+//! The type of a column is the [join](Type::join) of the types of its values, so it does not depend on their order:
+//!
+//! | values, besides nulls | type |
+//! |---|---|
+//! | none | null, which [`settled`] turns into text |
+//! | true, false | bool |
+//! | integers | int64; uint64 if one needs it and none is negative |
+//! | numbers of which some have a fraction, or a point | float64, if it holds every integer among them |
+//! | strings | text |
+//! | lists, objects | list, struct, of the combined types of their contents |
+//! | anything else | text: a string as it is, any other value as JSON with its original digits |
+//!
+//! The last line applies to a number that does not fit the types above, to types that conflict, and to an object that is
+//! really a map: its names are data, such as ids of users, so that nearly all cells of its struct would be null. If a name
+//! occurs twice in an object, only its last value counts, as for most JSON parsers.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Field, FieldRef, Fields, Schema};
+use strandline_json::raw::{self, Member};
+use strandline_json::{Type, number};
+
+use crate::cells::is_unreadable;
+use crate::values::{column_name, data};
+
+/// A struct may have this many cells for each byte of the records, and this many in any case. Otherwise it is a map.
+const CELLS_PER_BYTE: u64 = 4;
+const FREE_CELLS: u64 = 1 << 22;
+/// An object with more names is a map, unless one of the objects has at least a fourth of them.
+pub(crate) const MANY_FIELDS: usize = 2_000;
+/// An object with more names is a map in any case.
+const MAX_FIELDS: usize = 100_000;
+/// How deep columns may contain each other: pyarrow imports 64 levels. Deeper values are text.
+const MAX_LEVELS: usize = 60;
+
+/// Infers the schema of values: their fields in the order in which they first occur, with types that fit all values.
+/// Values that are not JSON objects are skipped.
+#[derive(Debug, Default)]
+pub struct Inference {
+    root: Kind,
+    rows: u64,
+    bytes: u64,
+}
+
+/// What the values of one field have been.
+#[derive(Debug, Default)]
+struct Kind {
+    /// The join of their types; [`Type::Json`] after a conflict.
+    own: Type,
+    has_negative: bool,
+    /// Whether an integer was written as `2.0` or `1e3`, as most programs write doubles.
+    has_point: bool,
+    /// The kind of the items of lists, and their number.
+    item: Option<Box<Kind>>,
+    items: u64,
+    /// The fields of objects, in the order in which they first occurred.
+    fields: Vec<FieldKind>,
+    by_name: HashMap<String, usize>,
+    /// The number of objects, and the largest number of fields in one of them.
+    objects: u64,
+    widest: usize,
+}
+
+#[derive(Debug, Default)]
+struct FieldKind {
+    name: String,
+    kind: Kind,
+    /// The number of the last object that has it.
+    last: u64,
+}
+
+impl Inference {
+    /// Creates it; fields with these names come first.
+    pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Inference {
+        let mut new = Inference::default();
+        for name in names {
+            new.root.index(name, 0);
+        }
+        new
+    }
+
+    /// Adds the value of a record.
+    pub fn push(&mut self, value: &[u8]) {
+        (self.rows, self.bytes) = (self.rows + 1, self.bytes + value.len() as u64);
+        if let Some(members) = raw::members(data(value)) {
+            self.root.see_object(&members, 0);
+        }
+    }
+
+    /// Returns the schema of all values, and the fields in which values other than strings become text because `declared`
+    /// has no type for them. A field that is always null has the type null. If the values are a sample, `rows` is the size
+    /// of the whole table.
+    ///
+    /// # Errors
+    /// An error if there are more fields than a table can have.
+    pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), String> {
+        if self.root.has_too_many_names() {
+            return Err(format!(
+                "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: give a \
+                 schema with the fields to read, or read the value as utf8"
+            ));
+        }
+        let most = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
+        for field in &mut self.root.fields {
+            field.kind.find_maps(self.rows, most);
+        }
+        let untyped = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
+        Ok((Schema::new(self.root.struct_fields()), untyped))
+    }
+}
+
+impl Kind {
+    /// Returns the index of the field with this name, which is probably `guess`. A new name is added.
+    fn index(&mut self, name: &str, guess: usize) -> usize {
+        if self.fields.get(guess).is_some_and(|field| field.name == name) {
+            return guess;
+        }
+        let name = column_name(name);
+        self.by_name.get(&*name).copied().unwrap_or_else(|| {
+            self.by_name.insert(name.to_string(), self.fields.len());
+            self.fields.push(FieldKind { name: name.into_owned(), ..FieldKind::default() });
+            self.fields.len() - 1
+        })
+    }
+
+    /// Adds a value that is within `level` lists and objects.
+    fn see(&mut self, value: &[u8], level: usize) {
+        let mut own = Type::of(value).unwrap_or(Type::Json);
+        match own {
+            // A text that is not UTF-8 says nothing about the other values.
+            Type::Text if self.own != Type::Text && is_unreadable(value) => return,
+            Type::List | Type::Object if level >= MAX_LEVELS => own = Type::Text,
+            Type::List => {
+                let (items, kind) = (raw::items(value).unwrap_or_default(), self.item.get_or_insert_default());
+                self.items += items.len() as u64;
+                items.into_iter().for_each(|item| kind.see(item, level + 1));
+            }
+            Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level),
+            Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
+                Some(Type::Small) => (own, self.has_point) = (Type::Small, true),
+                Some(Type::Long) if !number::is_printed_double(value) => own = Type::Long,
+                Some(Type::Unsigned) if own == Type::Json => own = Type::Unsigned,
+                _ => {}
+            },
+            _ => {}
+        }
+        self.has_negative |= value.starts_with(b"-");
+        self.own = self.own.join(own).unwrap_or(Type::Json);
+    }
+
+    fn see_object(&mut self, members: &[Member<'_>], level: usize) {
+        if self.fields.len() > MAX_FIELDS {
+            return;
+        }
+        (self.objects, self.widest) = (self.objects + 1, self.widest.max(members.len()));
+        let mut indexes: Vec<usize> = Vec::with_capacity(members.len());
+        for (name, _) in members {
+            indexes.push(self.index(name, indexes.last().map_or(0, |last| last + 1)));
+        }
+        for (index, (_, value)) in indexes.into_iter().zip(members).rev() {
+            let field = &mut self.fields[index];
+            if std::mem::replace(&mut field.last, self.objects) != self.objects {
+                field.kind.see(value, level + 1);
+            }
+        }
+    }
+
+    fn has_too_many_names(&self) -> bool {
+        self.fields.len() > MANY_FIELDS.max(4 * self.widest).min(MAX_FIELDS)
+    }
+
+    /// Makes text of the objects whose struct would have more than `most` cells, if this column has `rows`. Returns the
+    /// number of cells in one row.
+    fn find_maps(&mut self, rows: u64, most: u64) -> u64 {
+        if let Some(item) = &mut self.item {
+            item.find_maps(self.items, most);
+        }
+        let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, most)).sum();
+        if self.has_too_many_names() || width.saturating_mul(rows) > most {
+            (self.own, self.fields) = (Type::Json, Vec::new());
+        }
+        if self.own == Type::Object { width.max(1) } else { 1 }
+    }
+
+    /// Returns the type that represents every value exactly.
+    fn data_type(&self) -> DataType {
+        match (self.own, &self.item) {
+            (Type::Unknown, _) => DataType::Null,
+            (Type::Boolean, _) => DataType::Boolean,
+            (Type::Small, _) if self.has_point => DataType::Float64,
+            (Type::Small | Type::Long, _) => DataType::Int64,
+            (Type::Unsigned, _) if !self.has_negative => DataType::UInt64,
+            (Type::Double, _) => DataType::Float64,
+            (Type::List, Some(item)) => DataType::new_list(item.data_type(), true),
+            (Type::Object, _) => DataType::Struct(self.struct_fields()),
+            _ => DataType::Utf8,
+        }
+    }
+
+    fn struct_fields(&self) -> Fields {
+        self.fields.iter().map(|field| Field::new(&field.name, field.kind.data_type(), true)).collect()
+    }
+
+    /// Returns the fields in which values other than strings become text, at any depth where `declared` has no type.
+    fn with_others_as_text<'a>(&'a self, declared: &'a Fields) -> impl Iterator<Item = &'a FieldKind> {
+        let known: HashMap<&str, _> = declared.iter().map(|it| (it.name().as_str(), it.data_type())).collect();
+        let declared = move |field: &FieldKind| known.get(field.name.as_str()).copied().unwrap_or(&DataType::Null);
+        self.fields.iter().filter(move |field| field.kind.has_others_as_text(declared(field)))
+    }
+
+    fn has_others_as_text(&self, declared: &DataType) -> bool {
+        let item = |declared: &DataType| self.item.as_ref().is_some_and(|item| item.has_others_as_text(declared));
+        match declared {
+            DataType::Struct(fields) => self.with_others_as_text(fields).next().is_some(),
+            DataType::List(inner) => item(inner.data_type()),
+            DataType::Null if self.own == Type::Json || self.own == Type::Unsigned && self.has_negative => true,
+            DataType::Null => item(declared) || self.with_others_as_text(&Fields::empty()).next().is_some(),
+            _ => false,
+        }
+    }
+}
+
+/// Returns the type of a column for readers that cannot start again when a field gets its first value: a field without
+/// values is text, which fits any value.
+pub fn settled(data_type: &DataType) -> DataType {
+    let field = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(settled(field.data_type())));
+    match data_type {
+        DataType::Null => DataType::Utf8,
+        DataType::List(item) => DataType::List(field(item)),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(field).collect()),
+        other => other.clone(),
+    }
+}

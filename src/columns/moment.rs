@@ -1,0 +1,115 @@
+//! Parses dates, times and durations, which are strings in JSON, without loss.
+//!
+//! Each function returns `None` for an invalid string, and for a value that its unit cannot represent exactly. A time
+//! without a zone is in UTC, whatever the zone of its column.
+
+use arrow_array::timezone::Tz;
+use arrow_cast::parse::{string_to_datetime, string_to_time_nanoseconds};
+use arrow_schema::TimeUnit;
+use strandline_common::datetime;
+
+const NANOS: i128 = 1_000_000_000;
+
+/// Returns the number of nanoseconds in a unit.
+fn nanos(unit: TimeUnit) -> i128 {
+    match unit {
+        TimeUnit::Second => NANOS,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1_000,
+        TimeUnit::Nanosecond => 1,
+    }
+}
+
+/// Converts nanoseconds to another unit.
+fn exactly(number: i128, unit: i128) -> Option<i64> {
+    if number % unit == 0 { i64::try_from(number / unit).ok() } else { None }
+}
+
+/// Returns the nanoseconds since 1970.
+fn moment(text: &str, utc: &Tz) -> Option<i128> {
+    match string_to_datetime(utc, text) {
+        Ok(moment) if nine_decimals(text) => {
+            Some(i128::from(moment.timestamp()) * NANOS + i128::from(moment.timestamp_subsec_nanos()))
+        }
+        Ok(_) => None,
+        // Arrow's parser needs the seconds.
+        Err(_) => datetime::parse_nanos(text),
+    }
+}
+
+/// Returns whether a time has no digits below nanoseconds, which the parser would ignore.
+fn nine_decimals(text: &str) -> bool {
+    let Some((_, decimals)) = text.split_once('.') else { return true };
+    decimals.bytes().take_while(u8::is_ascii_digit).skip(9).all(|digit| digit == b'0')
+}
+
+/// Parses a timestamp like `2013-01-01T05:00:00Z`.
+pub(crate) fn timestamp(text: &str, unit: TimeUnit, utc: &Tz) -> Option<i64> {
+    exactly(moment(text, utc)?, nanos(unit))
+}
+
+/// Parses a date as days since 1970; returns `None` if it has a time of day.
+pub(crate) fn days(text: &str, utc: &Tz) -> Option<i32> {
+    exactly(moment(text, utc)?, 86_400 * NANOS)?.try_into().ok()
+}
+
+/// Parses a time of day like `05:15:00.5`.
+pub(crate) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
+    let time = string_to_time_nanoseconds(text).ok().filter(|_| nine_decimals(text))?;
+    exactly(time.into(), nanos(unit))
+}
+
+/// Parses a duration in ISO 8601: `PT1.5S`, `-P1DT2H`. Years and months have no fixed length, so they are not accepted.
+pub(crate) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
+    exactly(datetime::parse_duration_nanos(text)?, nanos(unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_that_its_unit_cannot_represent_is_rejected() {
+        let utc: Tz = "+00:00".parse().unwrap();
+        for (text, unit, moment) in [
+            ("2013-01-01T05:00:00Z", TimeUnit::Second, Some(1_357_016_400)),
+            ("2013-01-01T06:00:00+01:00", TimeUnit::Second, Some(1_357_016_400)),
+            ("2013-01-01 05:00:00", TimeUnit::Millisecond, Some(1_357_016_400_000)),
+            ("2013-01-01", TimeUnit::Second, Some(1_356_998_400)),
+            ("2013-01-01 05:00", TimeUnit::Second, Some(1_357_016_400)),
+            ("2013-01-01T06:00+01:00", TimeUnit::Nanosecond, Some(1_357_016_400_000_000_000)),
+            ("1969-12-31T23:59:59.5Z", TimeUnit::Millisecond, Some(-500)),
+            ("2013-01-01T05:00:00.5Z", TimeUnit::Second, None),
+            ("2013-01-01T05:00:00.0000000001Z", TimeUnit::Nanosecond, None),
+            ("01/02/2013", TimeUnit::Second, None),
+            ("9999-01-01", TimeUnit::Nanosecond, None),
+        ] {
+            assert_eq!(timestamp(text, unit, &utc), moment, "{text}");
+        }
+        assert_eq!((days("1970-01-03", &utc), days("1970-01-03T05:00:00", &utc)), (Some(2), None));
+        assert_eq!(time_of_day("05:15:00.5", TimeUnit::Millisecond), Some(18_900_500));
+        assert_eq!(time_of_day("05:15:00.5", TimeUnit::Second), None);
+        assert_eq!(time_of_day("05:15", TimeUnit::Second), Some(18_900));
+    }
+
+    #[test]
+    fn durations_are_read_as_arrow_writes_them() {
+        for (text, millis) in [
+            ("PT1.5S", Some(1500)),
+            ("-PT1.5S", Some(-1500)),
+            ("P0D", Some(0)),
+            ("PT0S", Some(0)),
+            ("P1DT2H3M4.005S", Some(93_784_005)),
+            ("P2W", Some(1_209_600_000)),
+            ("PT0.0005S", None),
+            ("P1Y", None),
+            ("P", None),
+            ("PT", None),
+            ("P1DT", None),
+            ("1.5", None),
+            ("PT1.S", None),
+        ] {
+            assert_eq!(duration(text, TimeUnit::Millisecond), millis, "{text}");
+        }
+    }
+}

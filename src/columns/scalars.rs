@@ -1,0 +1,133 @@
+//! Parses the numbers, dates, times and bytes of a column from JSON: exactly, or not at all.
+
+use arrow_array::ArrowPrimitiveType;
+use arrow_array::timezone::Tz;
+use arrow_array::types::Float16Type;
+use arrow_buffer::i256;
+use arrow_schema::{DataType, TimeUnit};
+use strandline_json::number::{self, Parts};
+use strandline_json::{raw, time};
+
+use crate::modes::Inferred;
+use crate::moment;
+use crate::types::{per_second, range_of};
+
+type Half = <Float16Type as ArrowPrimitiveType>::Native;
+
+/// Parses a double.
+pub(crate) type Double = fn(&[u8]) -> Option<f64>;
+
+/// What a column accepts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules {
+    pub(crate) inferred: Inferred,
+    /// Whether the values have a schema. Then no fraction is rounded, and times are within [`range_of`].
+    pub(crate) has_schema: bool,
+}
+
+impl Rules {
+    /// Returns whether the user has chosen the types, and so accepts the nearest double.
+    fn rounds(self) -> bool {
+        self.inferred == Inferred::No && !self.has_schema
+    }
+
+    pub(crate) fn double(self) -> Double {
+        if self.rounds() { number::nearest } else { number::exact }
+    }
+}
+
+/// Parses the bits of a cell, from the text of a number or from the content of a string.
+pub(crate) struct Parse(Box<Parser<[u8]>>, Box<Parser<str>>);
+
+type Parser<T> = dyn Fn(&T) -> Option<i256> + Send;
+
+impl Parse {
+    fn new<N: Into<i256>, T: Into<i256>>(
+        number: impl Fn(&[u8]) -> Option<N> + Send + 'static,
+        string: impl Fn(&str) -> Option<T> + Send + 'static,
+    ) -> Parse {
+        Parse(Box::new(move |text| number(text).map(N::into)), Box::new(move |text| string(text).map(T::into)))
+    }
+
+    /// Parses a value that a reader has skipped.
+    pub(crate) fn value(&self, value: &[u8]) -> Option<i256> {
+        raw::string(value).map_or_else(|| self.0(value), |content| self.1(&content))
+    }
+}
+
+/// Returns the parser for a column of numbers, dates or times; `None` for another type.
+pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
+    use DataType::*;
+    let (bits, utc) = (8 * kind.primitive_width()?.min(8), "+00:00".parse::<Tz>().ok()?);
+    let (mut first, mut last) = match kind.is_unsigned_integer() {
+        true => (0, (1i128 << bits) - 1),
+        false => (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1),
+    };
+    if rules.has_schema && kind.is_temporal() {
+        let range = range_of(kind);
+        (first, last) = (first.max((*range.start()).into()), last.min((*range.end()).into()));
+    }
+    let integer =
+        move |text: &[u8]| number::integer(text).filter(|it| (first..=last).contains(it)).map(i256::from_i128);
+    Some(match *kind {
+        // A string is no number of a type that was inferred, because it could not be restored.
+        _ if kind.is_integer() => Parse::new(integer, move |text| {
+            integer(text.as_bytes()).filter(|number| rules.inferred == Inferred::No && number.to_string() == text)
+        }),
+        Float64 => Parse::new(
+            move |text| rules.double()(text).map(|value| value.to_bits() as i64),
+            move |text| float_of_text(text).filter(|_| rules.rounds()).map(|value| value.to_bits() as i64),
+        ),
+        Float32 => floats(|value| (f64::from(value as f32), (value as f32).to_bits().into())),
+        Float16 => floats(|value| (Half::from_f64(value).to_f64(), Half::from_f64(value).to_bits().into())),
+        Decimal32(digits, scale) | Decimal64(digits, scale) | Decimal128(digits, scale) | Decimal256(digits, scale) => {
+            let decimal = move |text: &[u8]| i256::from_string(&Parts::of(text)?.scaled(scale.into(), digits.into())?);
+            Parse::new(decimal, move |text| decimal(text.as_bytes()))
+        }
+        Timestamp(unit, _) => Parse::new(integer, move |text| moment::timestamp(text, unit, &utc)),
+        Date32 => Parse::new(integer, move |text| moment::days(text, &utc)),
+        Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond, &utc)),
+        Time32(unit) | Time64(unit) => Parse::new(integer, move |text| moment::time_of_day(text, unit)),
+        Duration(unit) => Parse::new(integer, move |text| moment::duration(text, unit)),
+        _ => return None,
+    })
+}
+
+/// Returns the parser of a narrow float: a number becomes the nearest one, but an integer must stay exact. `narrow` returns
+/// the nearest float as a double, and its bits.
+fn floats(narrow: fn(f64) -> (f64, i64)) -> Parse {
+    let number = move |text: &[u8]| {
+        let value = number::nearest(text)?;
+        let ((nearest, bits), is_integer) = (narrow(value), !text.iter().any(|byte| b".eE".contains(byte)));
+        (!value.is_finite() || nearest.is_finite() && (!is_integer || nearest == value)).then_some(bits)
+    };
+    Parse::new(number, move |text| Some(narrow(float_of_text(text)?).1))
+}
+
+/// Parses a number in a string, as some programs write all their numbers.
+fn float_of_text(text: &str) -> Option<f64> {
+    if number::is_number(text.as_bytes()) {
+        return number::nearest(text.as_bytes());
+    }
+    text.parse().ok().filter(|value: &f64| !value.is_finite())
+}
+
+/// Parses bytes from hexadecimal digits; 16 bytes also from a UUID with dashes.
+pub(crate) fn bytes(text: &str, kind: &DataType) -> Option<Vec<u8>> {
+    let uuid = text.len() == 36 && [8, 13, 18, 23].iter().all(|dash| text.as_bytes()[*dash] == b'-');
+    let digits = if uuid { text.replace('-', "") } else { text.to_owned() };
+    let bytes = hex::decode(digits).ok().filter(|bytes| !uuid || bytes.len() == 16)?;
+    (!matches!(kind, DataType::FixedSizeBinary(width) if bytes.len() != *width as usize)).then_some(bytes)
+}
+
+/// Returns a warning if a number in a column of timestamps looks like a time in another unit.
+pub(crate) fn mistaken_unit(value: &[u8], kind: &DataType, path: &str) -> Option<String> {
+    let unit = if let DataType::Timestamp(unit, _) = kind { *unit } else { TimeUnit::Millisecond };
+    let (likely, own) = (time::likely_unit(number::integer(value)?.try_into().ok()?)?, per_second(unit));
+    (likely.1 != own).then(|| {
+        let (likely, unit) = (likely.0, format!("{unit:?}s").to_lowercase());
+        format!(
+            "field {path} is read as {unit} since 1970, and its numbers look like {likely}: give its column that unit"
+        )
+    })
+}

@@ -1,0 +1,391 @@
+//! The types of columns for values of several schemas.
+//!
+//! | values | column |
+//! |---|---|
+//! | integers of several sizes; integers and floating point numbers | the larger type; float64 |
+//! | numbers, of which some schemas say that they are times | times |
+//! | times in several units, decimals of several scales | the finer unit, the larger scale |
+//! | texts and names of an enum | text |
+//! | uint64 and signed integers | a decimal of 20 digits |
+//! | in Protobuf: booleans and integers; single and repeated values | the integer; a list |
+//! | records | the fields of all of them |
+//! | anything else | text; what is no text is written as JSON |
+//!
+//! A type may be too small for some values of its schema, such as nanoseconds for the year 9999. If a topic has such a
+//! value, the column gets the next type that [`wider`] names.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
+
+use crate::modes::Binary;
+
+/// The largest precision of a decimal with 128 bits.
+pub const MAX_DIGITS: u8 = 38;
+
+/// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
+const MAX_DEPTH: usize = 58;
+/// How many columns a schema gets by using types again, and what a type within itself counts for.
+const MAX_REPEATED: usize = 20_000;
+const RECURSION: usize = 100;
+
+/// The types around the one whose column is being made. A type within itself has no end, and types that each contain
+/// several others can have very many columns: both become text.
+pub struct Around<T> {
+    types: Vec<T>,
+    seen: HashSet<T>,
+    depth: usize,
+    left: usize,
+}
+
+impl<T: Eq + Hash + Copy> Around<T> {
+    /// Creates it for the top of a schema.
+    #[allow(clippy::new_without_default)]
+    pub fn new() -> Around<T> {
+        Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
+    }
+
+    /// Returns the column that `make` makes for a type with this many fields.
+    pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+        if self.types.contains(&id) {
+            self.left = self.left.saturating_sub(RECURSION);
+            return DataType::Utf8;
+        }
+        if !self.seen.insert(id) {
+            let Some(left) = self.left.checked_sub(fields + 1) else { return DataType::Utf8 };
+            self.left = left;
+        }
+        self.types.push(id);
+        let kind = self.inside(1, make);
+        self.types.pop();
+        kind
+    }
+
+    /// Returns the column that `make` makes for a type that takes this many levels in Arrow.
+    pub fn inside(&mut self, levels: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+        if self.depth + levels > MAX_DEPTH {
+            return DataType::Utf8;
+        }
+        self.depth += levels;
+        let kind = make(self);
+        self.depth -= levels;
+        kind
+    }
+}
+
+/// Returns a field with a note in its metadata about what it holds.
+pub fn marked(name: &str, kind: DataType, key: &str, note: &str) -> FieldRef {
+    Arc::new(Field::new(name, kind, true).with_metadata(HashMap::from([(key.to_owned(), note.to_owned())])))
+}
+
+/// Returns the same field with another type.
+pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
+    Arc::new(field.as_ref().clone().with_data_type(kind))
+}
+
+/// Returns the same type with `change` applied to the fields directly within it, each with its index.
+pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
+    match kind {
+        DataType::List(item) => DataType::List(retyped(item, change(0, item))),
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().enumerate().map(|(at, field)| retyped(field, change(at, field))).collect())
+        }
+        DataType::Map(entry, sorted) => {
+            DataType::Map(retyped(entry, with_children(entry.data_type(), change)), *sorted)
+        }
+        kind => kind.clone(),
+    }
+}
+
+/// Returns the type for a column that has a value which this type cannot hold. Text holds every value.
+pub fn wider(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
+        DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
+        DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
+        _ => DataType::Utf8,
+    }
+}
+
+/// The days of 250,000 years before and after 1970. polars panics at dates that are a little further away.
+const DAYS: RangeInclusive<i64> = -91_310_625..=91_310_625;
+
+/// Returns the numbers that a column of dates or timestamps may have; all numbers for another type.
+pub fn range_of(kind: &DataType) -> RangeInclusive<i64> {
+    match kind {
+        DataType::Date32 => DAYS,
+        // For pandas the smallest number means a missing time.
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => i64::MIN + 1..=i64::MAX,
+        DataType::Timestamp(unit, _) => {
+            let day = 86_400 * per_second(*unit);
+            DAYS.start() * day..=DAYS.end() * day + (day - 1)
+        }
+        _ => i64::MIN..=i64::MAX,
+    }
+}
+
+/// The indexes that lead from a table to a column within others.
+pub type Path = Vec<usize>;
+
+/// Returns the fields with `wider` applied to the columns at these paths.
+pub fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
+    fn at(kind: &DataType, path: &mut Path, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> DataType {
+        if paths.contains(path) {
+            return wider(kind);
+        }
+        with_children(kind, |index, child| {
+            path.push(index);
+            let kind = at(child.data_type(), path, paths, wider);
+            path.pop();
+            kind
+        })
+    }
+    let fields = fields.iter().enumerate();
+    fields.map(|(index, field)| retyped(field, at(field.data_type(), &mut vec![index], paths, wider))).collect()
+}
+
+/// Returns the index of each field by its name.
+pub fn by_name(fields: &Fields) -> HashMap<&str, usize> {
+    fields.iter().map(|field| field.name().as_str()).zip(0..).collect()
+}
+
+/// Returns a field of a table: any value may lack it.
+pub fn field(name: &str, kind: DataType) -> FieldRef {
+    Arc::new(Field::new(name, kind, true))
+}
+
+/// Returns the value type of a dictionary or run-end encoded type.
+pub fn flat(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Dictionary(_, value) => flat(value),
+        DataType::RunEndEncoded(_, value) => flat(value.data_type()),
+        kind => kind.clone(),
+    }
+}
+
+/// Returns the field of the items, if a type is a list.
+pub fn item_of(kind: &DataType) -> Option<&FieldRef> {
+    use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
+    match kind {
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => Some(item),
+        _ => None,
+    }
+}
+
+/// Returns the types of the keys and the values, if a type is a map.
+pub fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
+    let DataType::Map(entry, _) = kind else { return None };
+    let DataType::Struct(pair) = entry.data_type() else { return None };
+    Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
+}
+
+/// Returns the type of a list.
+pub fn list(item: DataType) -> DataType {
+    DataType::List(field("item", item))
+}
+
+/// Returns the type of a map.
+pub fn map(key: DataType, value: DataType) -> DataType {
+    let pair: Fields = vec![Arc::new(Field::new("key", key, false)), field("value", value)].into();
+    DataType::Map(Arc::new(Field::new("entries", DataType::Struct(pair), false)), false)
+}
+
+/// Returns the type of texts that repeat.
+pub fn names() -> DataType {
+    DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
+}
+
+/// Returns the type that takes the values of both.
+pub fn joined(one: &DataType, other: &DataType) -> DataType {
+    join(one, other, false)
+}
+
+fn join(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
+    let joined = |one: &DataType, other: &DataType| join(one, other, is_protobuf);
+    use DataType::{
+        Binary, Boolean, Date32, Decimal128, Dictionary, FixedSizeBinary, Float32, Float64, Int32, Int64, List, Map,
+        Null, Struct, Time32, Time64, Timestamp, UInt32, UInt64, Utf8,
+    };
+    let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
+    let is_float = |kind: &DataType| matches!(kind, Float32 | Float64);
+    match (one, other) {
+        (one, other) if one == other => one.clone(),
+        (Null, other) | (other, Null) => other.clone(),
+        (Int32, Int64 | UInt32) | (Int64 | UInt32, Int32) | (UInt32, Int64) | (Int64, UInt32) => Int64,
+        (UInt32, UInt64) | (UInt64, UInt32) => UInt64,
+        (Int32 | Int64, UInt64) | (UInt64, Int32 | Int64) => Decimal128(20, 0),
+        (Boolean, kind) | (kind, Boolean) if is_protobuf && is_integer(kind) => kind.clone(),
+        (kind @ Decimal128(..), other) | (other, kind @ Decimal128(..))
+            if is_protobuf && (is_integer(other) || *other == Boolean) =>
+        {
+            kind.clone()
+        }
+        (one, other) if is_float(one) && (is_float(other) || is_integer(other)) => Float64,
+        (one, other) if is_integer(one) && is_float(other) => Float64,
+        (Int32, kind @ (Date32 | Time32(_))) | (kind @ (Date32 | Time32(_)), Int32) => kind.clone(),
+        (Int32 | Int64, kind @ (Timestamp(..) | Time64(_))) | (kind @ (Timestamp(..) | Time64(_)), Int32 | Int64) => {
+            kind.clone()
+        }
+        (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
+            Timestamp(*one.max(other), zone.clone())
+        }
+        (Time32(_), kind @ Time64(_)) | (kind @ Time64(_), Time32(_)) => kind.clone(),
+        (Time64(one), Time64(other)) => Time64(*one.max(other)),
+        (Decimal128(p, s), Decimal128(q, t)) => {
+            let scale = *s.max(t);
+            let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
+            Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
+        }
+        (Binary, FixedSizeBinary(_))
+        | (FixedSizeBinary(_), Binary | FixedSizeBinary(_))
+        | (Utf8, Binary)
+        | (Binary, Utf8) => Binary,
+        (Dictionary(..), Utf8) | (Utf8, Dictionary(..)) => Utf8,
+        (List(one), List(other)) => list(joined(one.data_type(), other.data_type())),
+        (Map(one, _), Map(other, _)) => match (one.data_type(), other.data_type()) {
+            (Struct(one), Struct(other)) if one.len() == 2 && other.len() == 2 => {
+                map(joined(one[0].data_type(), other[0].data_type()), joined(one[1].data_type(), other[1].data_type()))
+            }
+            _ => Utf8,
+        },
+        (Map(..), _) | (_, Map(..)) => Utf8,
+        (List(item), single) | (single, List(item)) if is_protobuf => list(joined(item.data_type(), single)),
+        (Struct(one), Struct(other)) => Struct(join_fields(one, other, is_protobuf)),
+        _ => Utf8,
+    }
+}
+
+/// Returns the fields of both, those of `one` first.
+pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
+    join_fields(one, other, false)
+}
+
+/// Returns the fields of both like [`joined_fields`]; with `is_protobuf`, also by the rules for Protobuf.
+pub fn join_fields(one: &Fields, other: &Fields, is_protobuf: bool) -> Fields {
+    merge_fields(one, other, |one, other| join(one, other, is_protobuf))
+}
+
+/// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
+pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
+    let (mut fields, known) = (one.to_vec(), by_name(one));
+    for new in other {
+        match known.get(new.name().as_str()) {
+            Some(at) => fields[*at] = retyped(&one[*at], merge(one[*at].data_type(), new.data_type())),
+            None => fields.push(new.clone()),
+        }
+    }
+    fields.into()
+}
+
+/// Returns how many of a unit a second has.
+pub fn per_second(unit: TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::Second => 1,
+        TimeUnit::Millisecond => 1_000,
+        TimeUnit::Microsecond => 1_000_000,
+        TimeUnit::Nanosecond => 1_000_000_000,
+    }
+}
+
+/// Returns the same type with texts and bytes in this memory layout. The texts of dictionaries stay as they are, and there
+/// are no views within lists, maps and structs, because pandas cannot use them.
+pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
+    let within = if binary == Binary::View { Binary::Small } else { binary };
+    let inner = |field: &FieldRef| Arc::new(field.as_ref().clone().with_data_type(laid_out(field.data_type(), within)));
+    match kind {
+        DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => binary.text(),
+        DataType::Binary | DataType::LargeBinary | DataType::BinaryView => binary.bytes(),
+        DataType::List(item) => DataType::List(inner(item)),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
+        DataType::Map(entry, sorted) => DataType::Map(inner(entry), *sorted),
+        kind => kind.clone(),
+    }
+}
+
+/// Returns the type in which JSON is read for a column, before it is cast.
+pub fn of_json(kind: &DataType) -> DataType {
+    match kind {
+        // The decoder of plain objects has only this type of text.
+        DataType::Dictionary(..) | DataType::Utf8View => DataType::Utf8,
+        kind => with_children(kind, |_, field| of_json(field.data_type())),
+    }
+}
+
+/// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items, and a
+/// map is returned for everything within it.
+pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
+    let (mut kind, mut rest, mut path) = (DataType::Struct(fields.clone()), format!(".{name}"), Path::new());
+    loop {
+        let (index, inner) = match &kind {
+            DataType::List(item) => (0, item),
+            DataType::Map(..) => return Some((path, kind)),
+            _ if rest.is_empty() => return Some((path, kind)),
+            DataType::Struct(fields) => {
+                let after = |own: &str| rest.strip_prefix('.')?.strip_prefix(own);
+                let leads = |own: &str| after(own).is_some_and(|after| after.is_empty() || after.starts_with('.'));
+                let found = fields.iter().enumerate().filter(|(_, field)| leads(field.name()));
+                let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
+                rest.drain(..=field.name().len());
+                (index, field)
+            }
+            _ => return None,
+        };
+        path.push(index);
+        kind = inner.data_type().clone();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_column_takes_the_values_of_all_schemas() {
+        let time = |unit| DataType::Timestamp(unit, Some("UTC".into()));
+        for (one, other, expected) in [
+            (DataType::Int32, DataType::Int64, DataType::Int64),
+            (DataType::Int64, DataType::Float32, DataType::Float64),
+            (DataType::Null, DataType::Utf8, DataType::Utf8),
+            (DataType::Int64, time(TimeUnit::Millisecond), time(TimeUnit::Millisecond)),
+            (time(TimeUnit::Microsecond), time(TimeUnit::Millisecond), time(TimeUnit::Microsecond)),
+            (DataType::Decimal128(10, 2), DataType::Decimal128(6, 4), DataType::Decimal128(12, 4)),
+            (names(), DataType::Utf8, DataType::Utf8),
+            (DataType::Int32, DataType::Utf8, DataType::Utf8),
+            (list(DataType::Int32), list(DataType::Int64), list(DataType::Int64)),
+            (list(DataType::Int32), DataType::Int32, DataType::Utf8),
+        ] {
+            assert_eq!(joined(&one, &other), expected, "{one} {other}");
+            assert_eq!(joined(&other, &one), expected, "{other} {one}");
+        }
+    }
+
+    #[test]
+    fn a_join_is_symmetric_and_takes_both_types_again() {
+        use DataType::*;
+        let time = |unit| Timestamp(unit, None);
+        let single =
+            [Null, Boolean, Int32, Int64, UInt32, Float32, Float64, Utf8, Date32, Decimal128(9, 2), Decimal128(5, 4)];
+        let single = single.into_iter().chain([time(TimeUnit::Millisecond), time(TimeUnit::Nanosecond), names()]);
+        let record = |kind| Struct(vec![field("a", kind)].into());
+        let all: Vec<_> =
+            single.flat_map(|it| [list(it.clone()), map(Utf8, it.clone()), record(it.clone()), it]).collect();
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            let both = joined(one, other);
+            assert_eq!([&joined(other, one), &joined(&both, one), &joined(&both, &Null)], [&both; 3], "{one} {other}");
+        }
+    }
+
+    #[test]
+    fn records_have_the_fields_of_all_schemas() {
+        let fields = |names: &[(&str, DataType)]| -> Fields {
+            names.iter().map(|(name, kind)| field(name, kind.clone())).collect()
+        };
+        let one = fields(&[("a", DataType::Int32), ("b", DataType::Utf8)]);
+        let other = fields(&[("c", DataType::Utf8), ("a", DataType::Int64)]);
+        let expected = fields(&[("a", DataType::Int64), ("b", DataType::Utf8), ("c", DataType::Utf8)]);
+        assert_eq!(joined_fields(&one, &other), expected);
+    }
+}

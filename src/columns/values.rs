@@ -1,0 +1,97 @@
+//! The value of a record around its JSON: what serializers write in front of it, and why it is no object.
+
+use std::borrow::Cow;
+
+use strandline_json::{Strictness, check, raw};
+use strandline_registry::SchemaType;
+use strandline_registry::framing::{self, SchemaKey};
+
+/// The byte order mark, which Windows programs write before a text.
+const BOM: &[u8] = b"\xEF\xBB\xBF";
+
+/// Returns a value without what serializers write in front of JSON: a byte order mark, or the id of its schema.
+#[inline]
+pub fn data(value: &[u8]) -> &[u8] {
+    match value.first() {
+        Some(0xEF) => value.strip_prefix(BOM).unwrap_or(value),
+        Some(0) => match framing::split(value, None) {
+            Ok((_, framed)) if framed.inferred_type() == SchemaType::Json => framed.data,
+            _ => value,
+        },
+        _ => value,
+    }
+}
+
+/// Returns the name of the column for a field. Arrow's C interface ends a name at U+0000, so that becomes its symbol, U+2400.
+#[inline]
+pub fn column_name(name: &str) -> Cow<'_, str> {
+    if name.contains('\0') { name.replace('\0', "\u{2400}").into() } else { name.into() }
+}
+
+/// Returns why a value cannot be read, if its bytes show it; `reason` is the parser's.
+pub fn explained(value: &[u8], reason: String) -> String {
+    if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
+        return format!(
+            "it is {} from a serializer with a schema registry, with schema id {id} in front: read it with \
+             value=\"schema\" and the address of the registry",
+            framed.inferred_type()
+        );
+    }
+    let text = value.trim_ascii();
+    match text {
+        [] => "it is empty".to_owned(),
+        [0x1F, 0x8B, ..] => "it is compressed with gzip: read it as binary, and decompress it".to_owned(),
+        [0x28, 0xB5, 0x2F, 0xFD, ..] => "it is compressed with zstd: read it as binary, and decompress it".to_owned(),
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..] => {
+            "it is UTF-16: JSON is UTF-8".to_owned()
+        }
+        [b'{', b'\'', ..] => "it is the text of a Python dict: write it with json.dumps".to_owned(),
+        [b'{', ..] => reason,
+        [b'"', b'{', ..] => "it is a text that contains JSON: it was encoded twice".to_owned(),
+        _ if check(text, Strictness::Lenient).is_ok() => format!("it is {}, not an object", shown(text)),
+        _ => reason,
+    }
+}
+
+/// The number of characters of a value that an error shows.
+const SHOWN: usize = 100;
+
+/// Returns the beginning of a value that a reader has skipped, for an error.
+pub(crate) fn shown(value: &[u8]) -> String {
+    let mut compact = Vec::new();
+    raw::put_compact(value, &mut compact);
+    let text = String::from_utf8_lossy(&compact);
+    text.char_indices().nth(SHOWN).map_or_else(|| text.to_string(), |(end, _)| format!("{}...", &text[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_or_a_schema_id_is_skipped_once() {
+        assert_eq!(data(b"\xEF\xBB\xBF{}"), b"{}");
+        assert_eq!(data(b"\xEF\xBB"), b"\xEF\xBB");
+        assert_eq!(data(b"\xEF\xBB\xBF\xEF\xBB\xBF"), b"\xEF\xBB\xBF");
+        assert_eq!(data(b"\0\0\0\0\x07{\"a\":1}"), b"{\"a\":1}");
+        assert_eq!(data(b"\0\0\0\0\x07\x06Ann"), b"\0\0\0\0\x07\x06Ann");
+    }
+
+    #[test]
+    fn values_that_are_no_json_text_are_named() {
+        for (value, expected) in [
+            (&b"\0\0\0\0\x07\x06Ann\x54"[..], "it is Avro from a serializer with a schema registry, with schema id 7"),
+            (b" ", "it is empty"),
+            (b"\x1f\x8b\x08", "it is compressed with gzip"),
+            (b"{\0\"\0", "it is UTF-16"),
+            (b"7", "it is 7, not an object"),
+            (b"{'a': 1}", "it is the text of a Python dict"),
+            (br#""{\"a\":1}""#, "it is a text that contains JSON: it was encoded twice"),
+            (b"{\"a\"", "the parser's"),
+            (b"hello", "the parser's"),
+        ] {
+            let explanation = explained(value, "the parser's".to_owned());
+            assert!(explanation.starts_with(expected), "{explanation}");
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Recognises the numbers in the cells of a table.
+//!
+//! `1.5` and `1,5` have only one reading, so each reveals its decimal sign. `1.234` may be 1234 in one country and a
+//! bit more than 1 in another. Other cells of its column decide, or other columns of the file; if none does, it stays
+//! text.
+
+use strandline_json::number::is_number;
+
+/// A decimal sign.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decimal {
+    /// `1.5`, and `1,234.5` with thousands.
+    Point,
+    /// `1,5`, and `1.234,5` with thousands.
+    Comma,
+}
+
+impl Decimal {
+    fn signs(self) -> (char, char) {
+        match self {
+            Decimal::Point => ('.', ','),
+            Decimal::Comma => (',', '.'),
+        }
+    }
+
+    /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
+    pub(crate) fn number(self, cell: &str) -> Option<String> {
+        let (decimal, thousands) = self.signs();
+        // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
+        let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
+        let unspaced =
+            if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
+        let cell = if spaced { &unspaced } else { cell };
+        let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
+        let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
+        let whole = match whole.split_once(thousands) {
+            None => whole.to_owned(),
+            Some((first, groups)) => {
+                let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
+                if !sound || !groups.split(thousands).all(|group| group.len() == 3) {
+                    return None;
+                }
+                whole.replace(thousands, "")
+            }
+        };
+        let number = fraction.map_or_else(|| format!("{sign}{whole}"), |fraction| format!("{sign}{whole}.{fraction}"));
+        is_number(number.as_bytes()).then_some(number)
+    }
+}
+
+/// The largest number of cells that are odd among the others of their column. With more, the others are no rule.
+const MAX_ODD: u64 = 8;
+
+/// What programs write into the cells of numbers that they lack, besides nothing.
+const MISSING: [&str; 22] = [
+    "-", "--", "?", "NA", "N/A", "n/a", "na", "NaN", "nan", "NULL", "Null", "null", "None", "#N/A", "#NA", "<NA>",
+    "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!",
+];
+
+/// A cell that does not fit the others of its column.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Odd {
+    /// The index of its row.
+    pub(crate) row: u64,
+    pub(crate) line: u64,
+    pub(crate) cell: String,
+}
+
+/// The properties of a column's cells so far. Empty cells do not count.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Seen {
+    /// The number of cells, without the missing ones.
+    cells: u64,
+    /// The cells that are no numbers, and the first of them.
+    texts: u64,
+    first_texts: Vec<Odd>,
+    /// The cells that do not begin with a digit. Numbers, dates and codes do.
+    words: u64,
+    /// The cells that are neither true nor false.
+    not_booleans: u64,
+    /// The number of missing cells, and the first two.
+    missing: u64,
+    first_missing: Vec<Odd>,
+    /// Whether a cell was a number with only one of the decimal signs.
+    no_point: bool,
+    no_comma: bool,
+    /// A number whose value depends on the decimal sign.
+    pub(crate) unclear: Option<String>,
+}
+
+/// The type of a column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Type {
+    Text,
+    Boolean,
+    Number(Decimal),
+}
+
+/// Parses `true` and `false` as programs and spreadsheets write them.
+pub(crate) fn boolean(cell: &str) -> Option<bool> {
+    match cell {
+        "true" | "True" | "TRUE" => Some(true),
+        "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+/// Returns whether programs write this cell where a number is missing.
+pub(crate) fn is_missing(cell: &str) -> bool {
+    MISSING.contains(&cell)
+}
+
+/// Returns whether a cell begins with a digit, perhaps after a sign.
+fn has_digit(cell: &str) -> bool {
+    cell.trim_start_matches(['-', '+', '.', ',', '(']).starts_with(|letter: char| letter.is_ascii_digit())
+}
+
+impl Seen {
+    /// Adds a cell. Returns whether it may be odd, because it has no digit at its beginning.
+    pub(crate) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
+        let odd = || Odd { row, line, cell: cell.to_owned() };
+        if is_missing(cell) {
+            self.missing += 1;
+            if self.first_missing.len() < 2 {
+                self.first_missing.push(odd());
+            }
+            return false;
+        }
+        self.cells += 1;
+        self.not_booleans += u64::from(boolean(cell).is_none());
+        let is_word = !has_digit(cell);
+        self.words += u64::from(is_word);
+        // A column of texts stays one.
+        if self.texts <= MAX_ODD {
+            match (Decimal::Point.number(cell), Decimal::Comma.number(cell)) {
+                (None, None) => {
+                    self.texts += 1;
+                    self.first_texts.push(odd());
+                }
+                (Some(_), None) => self.no_comma = true,
+                (None, Some(_)) => self.no_point = true,
+                (Some(point), Some(comma)) if point != comma => {
+                    self.unclear.get_or_insert_with(|| cell.to_owned());
+                }
+                (Some(_), Some(_)) => {}
+            }
+        }
+        is_word && self.words <= MAX_ODD
+    }
+
+    /// Returns whether a cell is a word in a column where several cells begin with digits, and few do not.
+    pub(crate) fn is_odd(&self, cell: &str) -> bool {
+        let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
+        has_digits && !cell.is_empty() && !has_digit(cell) && !is_missing(cell)
+    }
+
+    /// Returns the number of cells that do not begin with a digit.
+    pub(crate) fn words(&self) -> u64 {
+        self.words
+    }
+
+    /// Removes a cell of a row that is no record.
+    pub(crate) fn remove(&mut self, cell: &str, row: u64) {
+        if cell.is_empty() {
+            return;
+        }
+        if is_missing(cell) {
+            self.missing -= 1;
+            return self.first_missing.retain(|odd| odd.row != row);
+        }
+        self.cells -= 1;
+        self.not_booleans -= u64::from(boolean(cell).is_none());
+        let is_text = Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_none();
+        self.texts -= u64::from(is_text && self.texts <= MAX_ODD);
+        self.first_texts.retain(|odd| odd.row != row);
+    }
+
+    /// Returns the decimal sign that the cells reveal, if they do.
+    pub(crate) fn decimal(&self) -> Option<Decimal> {
+        match (self.texts > 0, self.no_point, self.no_comma) {
+            (false, false, true) => Some(Decimal::Point),
+            (false, true, false) => Some(Decimal::Comma),
+            _ => None,
+        }
+    }
+
+    /// Returns the type of the column. `given` is the user's decimal sign, and `file` the one that the other columns
+    /// reveal. Returns `None` if the type depends on a sign that is not known.
+    pub(crate) fn kind(&self, given: Option<Decimal>, file: Option<Decimal>) -> Option<Type> {
+        let is_boolean = self.not_booleans == 0;
+        if self.cells == 0 || (self.texts > 0 && !is_boolean) || (self.no_point && self.no_comma) {
+            return Some(Type::Text);
+        }
+        if is_boolean {
+            return Some(Type::Boolean);
+        }
+        match given {
+            Some(Decimal::Point) if self.no_point => return Some(Type::Text),
+            Some(Decimal::Comma) if self.no_comma => return Some(Type::Text),
+            Some(given) => return Some(Type::Number(given)),
+            None => {}
+        }
+        match self.decimal().or(file) {
+            Some(decimal) => Some(Type::Number(decimal)),
+            None if self.unclear.is_none() => Some(Type::Number(Decimal::Point)),
+            None => None,
+        }
+    }
+
+    /// Returns the first missing cell, and the number of others.
+    pub(crate) fn missing(&self) -> Option<(&Odd, u64)> {
+        Some((self.first_missing.first()?, self.missing - 1))
+    }
+
+    /// Returns the cell because of which a column of numbers is text: a few are no numbers.
+    pub(crate) fn exception(&self) -> Option<&Odd> {
+        let is_rare = self.texts <= MAX_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
+        self.first_texts.first().filter(|_| is_rare)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kind(cells: &[&str], file: Option<Decimal>) -> Option<Type> {
+        let mut seen = Seen::default();
+        for cell in cells {
+            seen.see(cell, 0, 0);
+        }
+        seen.kind(None, file)
+    }
+
+    #[test]
+    fn numbers_keep_their_digits_with_either_decimal_sign() {
+        for (cell, point, comma) in [
+            ("7", Some("7"), Some("7")),
+            ("-1.50", Some("-1.50"), None),
+            ("1,5", None, Some("1.5")),
+            ("1.234", Some("1.234"), Some("1234")),
+            ("1.234,56", None, Some("1234.56")),
+            ("1,234,567.8", Some("1234567.8"), None),
+            ("0.123", Some("0.123"), None),
+            ("1e5", Some("1e5"), Some("1e5")),
+            ("007", None, None),
+            ("1 234", None, None),
+            ("1\u{a0}234,5", None, Some("1234.5")),
+            ("1\u{202f}234", Some("1234"), Some("1234")),
+            ("+7", None, None),
+            ("", None, None),
+            ("01/02/2024", None, None),
+            ("1.2.2024", None, None),
+        ] {
+            assert_eq!(Decimal::Point.number(cell).as_deref(), point, "{cell}");
+            assert_eq!(Decimal::Comma.number(cell).as_deref(), comma, "{cell}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_decimal_sign_is_not_guessed() {
+        let (point, comma) = (Some(Type::Number(Decimal::Point)), Some(Type::Number(Decimal::Comma)));
+        assert_eq!(kind(&["1.234", "5.5"], None), point);
+        assert_eq!(kind(&["1.234", "5,5"], None), comma);
+        assert_eq!(kind(&["1.234"], None), None);
+        assert_eq!(kind(&["1.234"], Some(Decimal::Comma)), comma);
+        assert_eq!(kind(&["1.5", "1,5"], None), Some(Type::Text));
+        assert_eq!(kind(&["7", "007"], None), Some(Type::Text));
+        assert_eq!(kind(&["TRUE", "FALSE"], None), Some(Type::Boolean));
+        assert_eq!(kind(&["TRUE", "1"], None), Some(Type::Text));
+        assert_eq!(kind(&[], None), Some(Type::Text));
+        let mut seen = Seen::default();
+        seen.see("1,5", 0, 0);
+        assert_eq!(seen.kind(Some(Decimal::Point), None), Some(Type::Text));
+    }
+
+    #[test]
+    fn missing_numbers_are_no_texts() {
+        assert_eq!(kind(&["1.5", "n/a", "-", "#DIV/0!"], None), Some(Type::Number(Decimal::Point)));
+        assert_eq!(kind(&["-", "n/a"], None), Some(Type::Text));
+        assert_eq!(kind(&["TRUE", "NA"], None), Some(Type::Boolean));
+    }
+
+    #[test]
+    fn a_rare_text_among_numbers_is_known() {
+        let seen = |cells: &[&str]| {
+            let mut seen = Seen::default();
+            for (cell, line) in cells.iter().zip(2..) {
+                seen.see(cell, line - 2, line);
+            }
+            seen
+        };
+        let numbers = ["1", "2", "3", "4", "5"];
+        let house = seen(&[&numbers[..], &["12a"]].concat());
+        assert_eq!(house.exception().map(|odd| (odd.line, &*odd.cell)), Some((7, "12a")));
+        assert!(!house.is_odd("12a") && house.is_odd("Total"));
+        assert_eq!(seen(&["1", "2", "a", "b"]).exception(), None);
+        assert!(!seen(&["Ann", "Bob", "Eve"]).is_odd("Total"));
+        assert!(seen(&["2026-01-01", "2026-01-02", "Total"]).is_odd("Total"));
+    }
+}

@@ -1,0 +1,596 @@
+//! Tables of cells: CSV, and the variants that spreadsheets write.
+//!
+//! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column has numbers only if all its cells are numbers,
+//! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. Rows
+//! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, and totals
+//! and remarks at the end.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::io::{Chain, Cursor, Read};
+
+use arrow_array::RecordBatch;
+use arrow_schema::ArrowError;
+use strandline_json::{raw, write};
+
+use super::Pairs;
+pub use super::cells::Decimal;
+use super::cells::{Odd, Seen, Type, boolean, is_missing};
+use super::odd_rows::{OddRow, OddRows};
+use super::padding::Unpadded;
+
+/// The separators that are tried, unless one is given.
+const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+/// The size of the beginning of a file that is searched for its separator and header, in bytes.
+const BEGINNING: u64 = 64 << 10;
+
+/// The known properties of a table.
+#[derive(Debug, Clone, Default)]
+pub struct CsvOptions {
+    /// The separator between cells.
+    pub separator: Option<u8>,
+    /// The decimal sign.
+    pub decimal: Option<Decimal>,
+    /// The line with the names of the columns; 0 if there is none.
+    pub header: Option<u64>,
+    /// The column whose cells are the keys.
+    pub key: Option<String>,
+    /// Columns that are text, whatever their cells.
+    pub text: Vec<String>,
+}
+
+/// A table whose cells have all been checked.
+#[derive(Debug)]
+pub struct Csv {
+    separator: u8,
+    /// The number of non-empty rows before the first record.
+    above: usize,
+    /// The names and types of the columns; `None` for a column with neither name nor values.
+    columns: Vec<Option<(String, Type)>>,
+    key: Option<usize>,
+    /// The rows after the names that are no records.
+    skipped: BTreeSet<u64>,
+    /// Messages for the user: lines that were skipped, and columns that stay text.
+    pub notices: Vec<String>,
+}
+
+/// A file whose first bytes were read already, with a line end after its last byte.
+type Whole<R> = Chain<Chain<Cursor<Vec<u8>>, R>, &'static [u8]>;
+
+/// The rows of a source, without a first line that only declares the separator.
+struct Rows<R> {
+    reader: csv::Reader<Unpadded<Whole<R>>>,
+    separator: u8,
+    /// The number of cells per row, as far as the beginning shows.
+    width: usize,
+    /// The number of lines that were removed.
+    taken: u64,
+    record: csv::StringRecord,
+    line: u64,
+    /// The line after the row.
+    next_line: u64,
+    /// Whether `next` must return the same row again.
+    again: bool,
+    /// The number of columns, once the names are read.
+    columns: usize,
+    /// The first line of the rows without values that were skipped since then, and their number.
+    empty: Option<(u64, u64)>,
+}
+
+impl<R: Read> Rows<R> {
+    fn new(source: R, separator: Option<u8>) -> Result<Rows<R>, String> {
+        let (mut source, mut beginning) = (source, Vec::new());
+        source.by_ref().take(BEGINNING).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
+        // Excel reads and writes this line.
+        let declared = match &beginning[..] {
+            [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared, b'\r' | b'\n', ..] => Some(*declared),
+            _ => None,
+        };
+        let mut taken = 0;
+        if declared.is_some() {
+            let end = beginning.iter().position(|byte| *byte == b'\n').map_or(beginning.len(), |end| end + 1);
+            beginning.drain(..end);
+            taken = 1;
+        }
+        let separator = match separator.or(declared) {
+            Some(separator) => separator,
+            None => find_separator(&beginning)?,
+        };
+        let width = split(&beginning, separator).map_or(1, |split| split.width);
+        let trim = if is_spaced(&beginning, separator) { csv::Trim::All } else { csv::Trim::None };
+        let reader = csv::ReaderBuilder::new()
+            .delimiter(separator)
+            .has_headers(false)
+            .flexible(true)
+            .trim(trim)
+            // The last row ends with its line, too, so that lines can be counted.
+            .from_reader(Unpadded::new(Cursor::new(beginning).chain(source).chain(&b"\n"[..]), separator));
+        Ok(Rows {
+            reader,
+            separator,
+            width,
+            taken,
+            record: csv::StringRecord::new(),
+            line: 0,
+            next_line: 0,
+            again: false,
+            columns: 0,
+            empty: None,
+        })
+    }
+
+    /// Reads the next row with a value. Returns whether there is one.
+    fn next(&mut self) -> Result<bool, String> {
+        if std::mem::take(&mut self.again) {
+            return Ok(true);
+        }
+        while self.reader.read_record(&mut self.record).map_err(|error| error.to_string())? {
+            // The position is before the empty lines that the reader skipped. The row ends with a line, and may have others.
+            let inner = self.record.iter().flat_map(str::bytes).filter(|byte| *byte == b'\n').count() as u64;
+            self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
+            // With one column, an empty line may be a missing value, and `""` certainly is one.
+            if self.columns == 1 && self.line > self.next_line {
+                self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
+            }
+            self.next_line = self.line + inner + 1;
+            if self.cells().any(|cell| !cell.is_empty()) || self.columns == 1 && self.record.len() == 1 {
+                return Ok(true);
+            }
+            if self.columns > 0 && self.record.len() > 1 {
+                self.empty.get_or_insert((self.line, 0)).1 += 1;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Checks that the row has no values after these columns.
+    fn check(&self, columns: usize) -> Result<(), String> {
+        let cells = self.record.len();
+        if cells <= columns || self.cells().skip(columns).all(str::is_empty) {
+            return Ok(());
+        }
+        let counted = |count, what| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+        Err(format!(
+            "line {} has {}, but the table has {}: put texts with {:?} in quotation marks",
+            self.line,
+            counted(cells, "cell"),
+            counted(columns, "column"),
+            char::from(self.separator)
+        ))
+    }
+
+    fn cells(&self) -> impl Iterator<Item = &str> {
+        self.record.iter().map(str::trim)
+    }
+}
+
+/// The result of splitting a text at a separator.
+#[derive(Debug, PartialEq, Eq)]
+struct Split {
+    separator: u8,
+    /// The number of cells in the first row that it splits, which usually has the names.
+    width: usize,
+    /// How well the rows suit a table: the number of rows that it splits into at most so many cells, of later rows that it
+    /// does not split, and of rows before the first.
+    order: (usize, Reverse<usize>, Reverse<usize>),
+}
+
+/// Returns the separator of the table that begins with this text.
+fn find_separator(beginning: &[u8]) -> Result<u8, String> {
+    let mut splits: Vec<Split> = SEPARATORS.iter().filter_map(|separator| split(beginning, *separator)).collect();
+    splits.sort_by_key(|split| Reverse(split.order));
+    match &splits[..] {
+        [] => Ok(b','),
+        [one, other, ..] if one.order == other.order => Err(format!(
+            "its separator may be {:?} or {:?}: choose one with --separator",
+            char::from(one.separator),
+            char::from(other.separator)
+        )),
+        [one, ..] => Ok(one.separator),
+    }
+}
+
+fn split(beginning: &[u8], separator: u8) -> Option<Split> {
+    let text = Unpadded::new(beginning, separator);
+    let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
+    let mut counts: Vec<usize> = reader.into_byte_records().map_while(Result::ok).map(|record| record.len()).collect();
+    if beginning.len() as u64 == BEGINNING {
+        // The last row may be incomplete.
+        counts.pop();
+    }
+    let first = counts.iter().position(|count| *count > 1)?;
+    let width = counts[first];
+    let fitting = counts.iter().filter(|count| (2..=width).contains(*count)).count();
+    let whole = counts[first..].iter().filter(|count| **count == 1).count();
+    Some(Split { separator, width, order: (fitting, Reverse(whole), Reverse(first)) })
+}
+
+/// Returns whether a space follows each separator of the first row: then it is part of the separator.
+fn is_spaced(beginning: &[u8], separator: u8) -> bool {
+    let end = beginning.iter().position(|byte| *byte == b'\n').unwrap_or(beginning.len());
+    let mut cells = beginning[..end].split(|byte| *byte == separator).skip(1).peekable();
+    cells.peek().is_some() && cells.all(|cell| cell.first() == Some(&b' '))
+}
+
+impl Csv {
+    /// Checks all cells of a table in UTF-8.
+    ///
+    /// # Errors
+    /// The reason why it is not a table, with the line and what to do.
+    pub fn look<R: Read>(source: R, options: &CsvOptions) -> Result<Csv, String> {
+        let mut rows = Rows::new(source, options.separator)?;
+        let mut notices = Vec::new();
+        let (names, above) = header(&mut rows, options.header, &mut notices)?;
+        if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
+            return Err(format!("it has no column {unknown:?}: its columns are {}", names.join(", ")));
+        }
+        let mut seen = vec![Seen::default(); names.len()];
+        let mut odd = OddRows::default();
+        let mut count = 0;
+        rows.columns = names.len();
+        while rows.next()? {
+            rows.check(names.len())?;
+            let mut is_odd = false;
+            for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
+                if names[index].is_empty() {
+                    let (number, line) = (index + 1, rows.line);
+                    return Err(format!(
+                        "column {number} has a value ({cell:?} in line {line}) but no name: name it, or set --header \
+                         to the line with the names"
+                    ));
+                }
+                is_odd |= seen[index].see(cell, count, rows.line);
+            }
+            if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
+                odd.add(count, rows.line, rows.cells());
+            }
+            count += 1;
+        }
+        if let Some((line, count)) = rows.empty {
+            let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
+            notices.push(format!("line {line}{others} is not sent: it has no values"));
+        }
+        let is_text = |index: usize| options.text.contains(&names[index]);
+        let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
+        let mut skipped = odd.skipped(count, is_odd);
+        // Another word in the column shows that words belong there.
+        let words = |rows: &[(OddRow, usize)], column: usize| {
+            rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
+        };
+        while let Some(at) = skipped.iter().position(|(_, column)| words(&skipped, *column) < seen[*column].words()) {
+            skipped.remove(at);
+        }
+        for (row, column) in &skipped {
+            let (line, cell, name) = (row.line, &row.cells[*column], &names[*column]);
+            notices.push(format!(
+                "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; --text \
+                 {name:?} sends it"
+            ));
+            row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
+        }
+        let reveals = |sign| seen.iter().any(|seen| seen.decimal() == Some(sign));
+        let file = match (reveals(Decimal::Point), reveals(Decimal::Comma)) {
+            (true, false) => Some(Decimal::Point),
+            (false, true) => Some(Decimal::Comma),
+            _ => None,
+        };
+        let columns = names.into_iter().zip(&seen).map(|(name, seen)| {
+            if options.text.contains(&name) {
+                return Some((name, Type::Text));
+            }
+            let unclear = || {
+                let cell = seen.unclear.as_deref().unwrap_or_default();
+                let read = |decimal: Decimal| decimal.number(cell).unwrap_or_default();
+                let (point, comma) = (read(Decimal::Point), read(Decimal::Comma));
+                notices.push(format!(
+                    "column {name:?} is sent as text: {cell} may be {point} or {comma}; --decimal makes it a number"
+                ));
+                Type::Text
+            };
+            let kind = seen.kind(options.decimal, file).unwrap_or_else(unclear);
+            if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
+                notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
+            }
+            if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {
+                let others = if others == 0 { String::new() } else { format!(" (and {others} more)") };
+                notices.push(format!(
+                    "column {name:?}: {cell:?} in line {line}{others} is sent as null; --text {name:?} keeps the text"
+                ));
+            }
+            (!name.is_empty()).then_some((name, kind))
+        });
+        let columns: Vec<Option<(String, Type)>> = columns.collect();
+        let key = options.key.as_ref().map(|key| {
+            let names = || columns.iter().flatten().map(|(name, _)| name.as_str());
+            let found = columns.iter().position(|column| column.as_ref().is_some_and(|(name, _)| name == key));
+            found.ok_or_else(|| {
+                format!(
+                    "it has no column {key:?}: its columns are \
+                                         {}",
+                    names().collect::<Vec<_>>().join(", ")
+                )
+            })
+        });
+        let skipped = skipped.into_iter().map(|(row, _)| row.row).collect();
+        Ok(Csv { separator: rows.separator, above, key: key.transpose()?, columns, skipped, notices })
+    }
+
+    /// Reads the same table again and returns its records.
+    ///
+    /// # Errors
+    /// The errors of the source.
+    pub fn records<R: Read>(&self, source: R) -> Result<Records<'_, R>, String> {
+        let mut rows = Rows::new(source, Some(self.separator))?;
+        for _ in 0..self.above {
+            rows.next()?;
+        }
+        rows.columns = self.columns.len();
+        Ok(Records { csv: self, rows, row: 0, ended: false })
+    }
+
+    /// Writes a row as a JSON object.
+    fn write(&self, cells: &csv::StringRecord, json: &mut Vec<u8>) {
+        json.clear();
+        json.push(b'{');
+        let columns = self.columns.iter().enumerate().filter_map(|(index, column)| Some((index, column.as_ref()?)));
+        for (index, (name, kind)) in columns {
+            let cell = cells.get(index).unwrap_or_default();
+            raw::put_name(json, name);
+            match (kind, cell.trim()) {
+                (_, "") => json.extend(b"null"),
+                (Type::Number(decimal), cell) => json.extend(decimal.number(cell).as_deref().unwrap_or("null").bytes()),
+                (Type::Boolean, cell) => {
+                    json.extend(boolean(cell).map_or("null", |truth| if truth { "true" } else { "false" }).bytes());
+                }
+                (Type::Text, _) => write::text(cell, json),
+            }
+        }
+        json.push(b'}');
+    }
+}
+
+/// Returns the names of the columns, which are empty for columns without one, and the number of non-empty rows before
+/// the first record. `given` is the line of the header, or 0 for none.
+fn header<R: Read>(
+    rows: &mut Rows<R>,
+    given: Option<u64>,
+    notices: &mut Vec<String>,
+) -> Result<(Vec<String>, usize), String> {
+    let mut above = 0;
+    while rows.next()? {
+        if given == Some(0) {
+            let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
+            rows.again = true;
+            return Ok((names, above));
+        }
+        above += 1;
+        let (line, mut cells) = (rows.line, rows.cells());
+        if given.is_some_and(|given| line < given) {
+            continue;
+        }
+        let first = cells.next().unwrap_or_default();
+        if given.is_none() && rows.width > 1 && !first.is_empty() && cells.all(str::is_empty) {
+            notices.push(format!("line {line} ({first:?}) is above the names of the columns: it is not sent"));
+            continue;
+        }
+        let is_number = |cell: &str| Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_some();
+        if given.is_none() && rows.cells().all(is_number) {
+            return Err(format!(
+                "line {line} has numbers instead of column names: set --header to the line with the names, or to 0 if \
+                 there are none"
+            ));
+        }
+        let mut names: Vec<String> = rows.cells().map(str::to_owned).collect();
+        if names[0].is_empty() {
+            // Programs that write row numbers do not name their column.
+            names[0] = "column1".to_owned();
+        }
+        let twice = names.iter().enumerate().find(|(at, name)| !name.is_empty() && names[..*at].contains(name));
+        if let Some((_, name)) = twice {
+            return Err(format!("line {line} has two columns with the name {name:?}: rename one of them"));
+        }
+        return Ok((names, above));
+    }
+    Err("it has no line with column names".to_owned())
+}
+
+/// The rows of a table as records.
+pub struct Records<'a, R> {
+    csv: &'a Csv,
+    rows: Rows<R>,
+    /// The index of the next row after the names.
+    row: u64,
+    ended: bool,
+}
+
+impl<R: Read> Iterator for Records<'_, R> {
+    type Item = Result<RecordBatch, ArrowError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (mut pairs, mut json) = (Pairs::default(), Vec::new());
+        while !self.ended && !pairs.is_full() {
+            match self.rows.next() {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.ended = true;
+                    break;
+                }
+                Err(error) => {
+                    self.ended = true;
+                    return Some(Err(ArrowError::CsvError(error)));
+                }
+            }
+            self.row += 1;
+            if self.csv.skipped.contains(&(self.row - 1)) {
+                continue;
+            }
+            self.csv.write(&self.rows.record, &mut json);
+            let key = self.csv.key.and_then(|key| self.rows.record.get(key)).filter(|key| !key.trim().is_empty());
+            pairs.push(key, &String::from_utf8_lossy(&json));
+        }
+        pairs.take()
+    }
+}
+
+impl<R> std::fmt::Debug for Records<'_, R> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Records").field("csv", self.csv).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_array::Array;
+    use arrow_array::cast::AsArray;
+
+    use super::*;
+
+    type Read = Result<(Vec<(Option<String>, String)>, Vec<String>), String>;
+
+    fn read(text: &str, options: &CsvOptions) -> Read {
+        let csv = Csv::look(text.as_bytes(), options)?;
+        let mut records = Vec::new();
+        for batch in csv.records(text.as_bytes())? {
+            let batch = batch.unwrap();
+            let (keys, values) = (batch.column(0).as_string::<i64>(), batch.column(1).as_string::<i64>());
+            let key = |row| keys.is_valid(row).then(|| keys.value(row).to_owned());
+            records.extend((0..batch.num_rows()).map(|row| (key(row), values.value(row).to_owned())));
+        }
+        Ok((records, csv.notices.clone()))
+    }
+
+    fn values(text: &str) -> Vec<String> {
+        let (records, notices) = read(text, &CsvOptions::default()).unwrap();
+        assert_eq!(notices, Vec::<String>::new());
+        records.into_iter().map(|(_, value)| value).collect()
+    }
+
+    #[test]
+    fn a_table_is_the_same_however_its_cells_are_separated() {
+        let plain = "id,name,price,day\n007,\"A, B\",1.50,01/02/2024\n008,,12.25,\n";
+        let expected = [
+            r#"{"id":"007","name":"A, B","price":1.50,"day":"01/02/2024"}"#,
+            r#"{"id":"008","name":null,"price":12.25,"day":null}"#,
+        ];
+        let semicolons = "id;name;price;day\n007;A, B;1,50;01/02/2024\n008;;12,25;\n";
+        for text in [
+            plain.to_owned(),
+            plain.replace('\n', "\r\n"),
+            plain.trim_end().to_owned(),
+            format!("{plain}\n \n\n"),
+            semicolons.to_owned(),
+            semicolons.replace(';', "\t"),
+            semicolons.replace(';', "|"),
+            plain.replace("id,name,price,day", "id, name, price, day"),
+            format!("sep=;\r\n{semicolons}"),
+            semicolons.replace("day", "day;;").replace("2024", "2024;;").replace("25;", "25;;;"),
+        ] {
+            assert_eq!(values(&text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn rows_not_sent_and_columns_left_as_text_are_reported() {
+        let text = "Sales of 2024;;\n\nshop;sum;note\nA;1.234;x\nB;5.678;y\n";
+        let (records, notices) =
+            read(text, &CsvOptions { key: Some("shop".to_owned()), ..CsvOptions::default() }).unwrap();
+        assert_eq!(records[0], (Some("A".to_owned()), r#"{"shop":"A","sum":"1.234","note":"x"}"#.to_owned()));
+        assert_eq!(
+            notices,
+            [
+                "line 1 (\"Sales of 2024\") is above the names of the columns: it is not sent",
+                "column \"sum\" is sent as text: 1.234 may be 1.234 or 1234; --decimal makes it a number",
+            ]
+        );
+        let comma = CsvOptions { decimal: Some(Decimal::Comma), ..CsvOptions::default() };
+        assert_eq!(read(text, &comma).unwrap().0[1].1, r#"{"shop":"B","sum":5678,"note":"y"}"#);
+    }
+
+    #[test]
+    fn a_row_without_values_is_sent_or_reported() {
+        assert_eq!(values("a\r\n1\r\n\"\"\r\n2\r\n"), [r#"{"a":1}"#, r#"{"a":null}"#, r#"{"a":2}"#]);
+        for (text, expected) in [("a,b\n1,2\n,\n3,4\n,\n", "line 3 (and 1 more)"), ("a\n1\n\n2\n", "line 3")] {
+            let (records, notices) = read(text, &CsvOptions::default()).unwrap();
+            assert_eq!((records.len(), notices), (2, vec![format!("{expected} is not sent: it has no values")]));
+        }
+    }
+
+    #[test]
+    fn a_row_may_end_before_the_last_column() {
+        let expected = [r#"{"id":1,"name":"Ann","note":"new"}"#, r#"{"id":2,"name":"Bob","note":null}"#];
+        for text in
+            ["id;name;note\n1;Ann;new\n2;Bob\n", "id;name;note\n1;Ann;new\n2;Bob;", "id,name,note\n1,Ann,new\n2,Bob\n"]
+        {
+            assert_eq!(values(text), expected, "{text}");
+        }
+        // Decimal commas split rows too.
+        let prices = "id;name;a;b\n1;Ann;1,5;2,5\n2;Bob;1,5\n3;Eve\n";
+        assert_eq!(values(prices)[1], r#"{"id":2,"name":"Bob","a":1.5,"b":null}"#);
+    }
+
+    #[test]
+    fn units_and_totals_are_no_records() {
+        let rows = "1,160,50.5\n2,170,60\n";
+        let expected = [r#"{"id":1,"height":160,"weight":50.5}"#, r#"{"id":2,"height":170,"weight":60}"#];
+        for (text, line, cell) in [
+            (format!("id,height,weight\n,cm,kg\n{rows}"), 2, "\"cm\" in column \"height\""),
+            (format!("id,height,weight\nno,cm,kg\n{rows}"), 2, "\"no\" in column \"id\""),
+            (format!("id,height,weight\n,-,\n{rows}"), 2, "\"-\" in column \"height\""),
+            (format!("id,height,weight\n-,cm,kg\n{rows}"), 2, "\"cm\" in column \"height\""),
+            (format!("id,height,weight\n{rows}Total,,110.5\n"), 4, "\"Total\" in column \"id\""),
+            (format!("id,height,weight\n{rows}\nSource: survey\n"), 5, "\"Source: survey\" in column \"id\""),
+        ] {
+            let (records, notices) = read(&text, &CsvOptions::default()).unwrap();
+            assert_eq!(records.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), expected, "{text}");
+            let [notice] = &notices[..] else { panic!("{notices:?}") };
+            assert!(notice.starts_with(&format!("line {line} is not sent: it has {cell}")), "{notice}");
+        }
+        let (records, notices) = read("city,temp\nname,\u{b0}C\nOslo,5\nRome,20\n", &CsvOptions::default()).unwrap();
+        assert_eq!((records.len(), notices.len(), &*records[0].1), (2, 1, r#"{"city":"Oslo","temp":5}"#));
+        // One word alone may be a value.
+        let (records, notices) = read("who,price\nAnn,free\nBob,5\nEve,20\n", &CsvOptions::default()).unwrap();
+        assert_eq!((records.len(), &*records[1].1), (3, r#"{"who":"Bob","price":"5"}"#));
+        assert_eq!(notices, ["column \"price\" is sent as text: \"free\" in line 2 is not a number"]);
+        let dates = "day,sales\n2026-01-01,5\n2026-01-02,7\nTotal,12\nMean,6\n";
+        let (records, notices) = read(dates, &CsvOptions::default()).unwrap();
+        assert_eq!((records.len(), notices.len(), &*records[1].1), (2, 2, r#"{"day":"2026-01-02","sales":7}"#));
+        let text = CsvOptions { text: vec!["day".to_owned()], ..CsvOptions::default() };
+        assert_eq!(read(dates, &text).unwrap().0[2].1, r#"{"day":"Total","sales":12}"#);
+        // A word among words is a record.
+        let (records, notices) = read("id,sales\n1,5\nA,7\n2,8\n3,9\nB,12\n", &CsvOptions::default()).unwrap();
+        assert_eq!(records.len(), 5);
+        assert_eq!(notices, ["column \"id\" is sent as text: \"A\" in line 3 is not a number"]);
+        assert_eq!(values("shop,sales\nA,5\nB,7\nTotal,12\n").len(), 3);
+    }
+
+    #[test]
+    fn a_column_of_numbers_with_a_text_names_its_line() {
+        let (records, notices) = read("id,house\n1,5\n2,7\n3,12a\n4,9\n5,n/a\n6,1\n", &CsvOptions::default()).unwrap();
+        assert_eq!(records[2].1, r#"{"id":3,"house":"12a"}"#);
+        assert_eq!(notices, ["column \"house\" is sent as text: \"12a\" in line 4 is not a number"]);
+        let (records, notices) = read("id,x\n1,1.5\n2,n/a\n3,\n4,-\n", &CsvOptions::default()).unwrap();
+        assert_eq!(records[1].1, r#"{"id":2,"x":null}"#);
+        let notice = "column \"x\": \"n/a\" in line 3 (and 1 more) is sent as null; --text \"x\" keeps the text";
+        assert_eq!(notices, [notice]);
+    }
+
+    #[test]
+    fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
+        for (text, expected) in [
+            ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: put texts with ','"),
+            ("a,a\n1,2\n", "line 1 has two columns with the name \"a\""),
+            ("1,2\n3,4\n", "line 1 has numbers instead of column names"),
+            ("a,,c\n1,2,3\n", "column 2 has a value (\"2\" in line 2) but no name"),
+            ("id;name,first\n1;Smith,Ann\n", "its separator may be ',' or ';'"),
+            ("", "it has no line with column names"),
+        ] {
+            let error = read(text, &CsvOptions::default()).unwrap_err();
+            assert!(error.starts_with(expected), "{text:?}: {error}");
+        }
+        let none = CsvOptions { header: Some(0), ..CsvOptions::default() };
+        assert_eq!(read("1,x\n3,y\n", &none).unwrap().0[0].1, r#"{"column1":1,"column2":"x"}"#);
+        let third = CsvOptions { header: Some(3), ..CsvOptions::default() };
+        assert_eq!(read("x,y\nz,1\na,b\n3,4\n", &third).unwrap().0, [(None, r#"{"a":3,"b":4}"#.to_owned())]);
+        assert_eq!(values(",a\n0,x\n1,y\n")[1], r#"{"column1":1,"a":"y"}"#);
+    }
+}

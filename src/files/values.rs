@@ -1,0 +1,147 @@
+//! Splits a text into its JSON values: one per line, or the elements of one list, also over several lines.
+
+use std::io::Read;
+
+use strandline_json::{Reader, Strictness};
+
+/// How many bytes are read at least.
+const BLOCK: usize = 64 << 10;
+
+/// The values of a text in UTF-8.
+pub(crate) struct Values<R> {
+    source: R,
+    /// Bytes of the source, of which `used` are done.
+    block: Vec<u8>,
+    used: usize,
+    is_at_end: bool,
+    /// The line of the next byte, and whether the last byte was a CR, which may end a line alone.
+    line: u64,
+    after_cr: bool,
+    /// The line in which the file's list begins, while it is open.
+    list: Option<u64>,
+}
+
+/// A value, and the line in which it begins.
+pub(crate) struct Found {
+    pub(crate) line: u64,
+    pub(crate) text: String,
+}
+
+impl<R: Read> Values<R> {
+    pub(crate) fn new(source: R) -> Values<R> {
+        Values { source, block: Vec::new(), used: 0, is_at_end: false, line: 1, after_cr: false, list: None }
+    }
+
+    /// Returns the next value; `None` at the end.
+    ///
+    /// # Errors
+    /// The errors of the source, and a sentence about a text that is no JSON.
+    pub(crate) fn next(&mut self) -> Result<Option<Found>, String> {
+        loop {
+            match (self.block.get(self.used), self.list) {
+                (Some(b'['), None) => self.list = Some(self.line),
+                (Some(b']'), Some(_)) => self.list = None,
+                // Some programs write lines of JSON with commas at their ends.
+                (Some(b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E), _) => {}
+                (None, None) if self.is_at_end => return Ok(None),
+                (None, Some(line)) if self.is_at_end => {
+                    return Err(format!("the list that begins in line {line} has no end: the file is incomplete"));
+                }
+                _ => match self.value()? {
+                    Some(found) => return Ok(Some(found)),
+                    None => continue,
+                },
+            }
+            self.advance(1);
+        }
+    }
+
+    /// Returns the value that is next. If the block ends before it, this reads more and returns `None`.
+    fn value(&mut self) -> Result<Option<Found>, String> {
+        let (rest, line) = (&self.block[self.used..], self.line);
+        // The value is sent as it is, so other programs must be able to read it.
+        let mut json = Reader::with(rest, Strictness::Python);
+        match (json.skip(), json.error()) {
+            (_, error) if error.at.is_none() && !self.is_at_end => {
+                self.block.drain(..std::mem::take(&mut self.used));
+                let wanted = self.block.len().max(BLOCK) as u64;
+                let read = self.source.by_ref().take(wanted).read_to_end(&mut self.block);
+                self.is_at_end = read.map_err(|error| error.to_string())? == 0;
+                Ok(None)
+            }
+            (Some(value), _) => {
+                // Valid JSON has line breaks only between its parts.
+                let text = str::from_utf8(value).map_err(|error| error.to_string())?.split(['\n', '\r']);
+                let text = text.map(str::trim).collect();
+                self.advance(value.len());
+                Ok(Some(Found { line, text }))
+            }
+            (None, error) => {
+                let Some(at) = error.at else { return Err(format!("line {line} is not a JSON object: {error}")) };
+                let column = rest[..at].iter().rev().take_while(|byte| !b"\n\r".contains(byte)).count() + 1;
+                self.advance(at);
+                Err(format!("line {} is not a JSON object: {} at character {column}", self.line, error.problem))
+            }
+        }
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        for byte in &self.block[self.used..][..bytes] {
+            // CRLF is one end of a line.
+            self.line += u64::from(*byte == b'\r' || (*byte == b'\n' && !self.after_cr));
+            self.after_cr = *byte == b'\r';
+        }
+        self.used += bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn values(text: &str) -> Result<Vec<(u64, String)>, String> {
+        let mut values = Values::new(text.as_bytes());
+        let next = || values.next().map(|found| found.map(|found| (found.line, found.text))).transpose();
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn the_objects_of_a_file_are_found_in_each_layout() {
+        let expected = |lines: [u64; 2]| {
+            let texts = [r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#, r#"{"a":2}"#];
+            Ok(lines.into_iter().zip(texts.map(str::to_owned)).collect::<Vec<_>>())
+        };
+        let (one, two) = (r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#, r#"{"a":2}"#);
+        assert_eq!(values(&format!("{one}\n\n {two} \n")), expected([1, 3]));
+        assert_eq!(values(&format!("{one},\r\n{two},\r\n")), expected([1, 2]));
+        assert_eq!(values(&format!("{one}\r{two}\r")), expected([1, 2]));
+        assert_eq!(values(&format!("[{one},{two}]")), expected([1, 1]));
+        assert_eq!(values(&format!("[\n  {one},\n  {two}\n]\n")), expected([2, 3]));
+        assert_eq!(values(&format!("{one}{two}")), expected([1, 1]));
+        assert_eq!(
+            values("\n[\n  {\n    \"a\": 1,\r\n    \"b\": [\n      2\n    ]\n  }\n]"),
+            Ok(vec![(3, "{\"a\": 1,\"b\": [2]}".to_owned())])
+        );
+        assert_eq!(values("[]"), Ok(vec![]));
+        assert_eq!(values(""), Ok(vec![]));
+        assert_eq!(values("{\"a\":NaN}\n"), Ok(vec![(1, "{\"a\":NaN}".to_owned())]));
+    }
+
+    #[test]
+    fn an_error_has_the_line_of_its_cause() {
+        let missing = format!("{{\"a\":1\n{}", "{\"a\":2}\n".repeat(100_000));
+        for (text, expected) in [
+            (
+                "{\"a\":1}\n\n{\"a\":1,}\n",
+                "line 3 is not a JSON object: a name in double quotes is missing at character 8",
+            ),
+            ("{\"a\":1}\nhello\n", "line 2 is not a JSON object: a value is missing at character 1"),
+            (&missing, "line 2 is not a JSON object: a comma or a closing bracket is missing at character 1"),
+            ("[\n{\"a\":1},\n{\"a\":", "line 3 is not a JSON object: it is incomplete"),
+            ("[{\"a\":1}", "the list that begins in line 1 has no end"),
+        ] {
+            let error = values(text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Splits JSON objects and lists into the texts of their values, so that numbers keep their digits.
+
+use std::borrow::Cow;
+
+use crate::{Reader, Strictness, check, write};
+
+/// A field of an object: its name, and its value as it was written.
+pub type Member<'a> = (Cow<'a, str>, &'a [u8]);
+
+/// Returns the fields of an object in their order; `None` if the text is no object.
+pub fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
+    parts(json, *b"{}", |json| Some((lossy(json.name()?), json.skip()?)))
+}
+
+/// Returns the items of a list; `None` if the text is no list.
+pub fn items(json: &[u8]) -> Option<Vec<&[u8]>> {
+    parts(json, *b"[]", Reader::skip)
+}
+
+/// Returns the last field of this name, unless it is null.
+pub fn get<'a>(members: &[Member<'a>], name: &str) -> Option<&'a [u8]> {
+    members.iter().rev().find(|(own, _)| own == name).map(|(_, value)| *value).filter(|value| *value != b"null")
+}
+
+/// Returns the content of a string; `None` for other values.
+pub fn string(value: &[u8]) -> Option<Cow<'_, str>> {
+    value.starts_with(b"\"").then(|| Reader::new(value).string().map(lossy)).flatten()
+}
+
+/// Returns a text with replacement characters for the bytes that are not UTF-8.
+#[inline]
+pub fn lossy(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
+    match bytes {
+        Cow::Borrowed(bytes) => str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed),
+        Cow::Owned(bytes) => Cow::Owned(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}
+
+/// Returns whether a text is a value of JSON, or one of the words that programs write for numbers.
+pub fn is_json(text: &[u8]) -> bool {
+    check(text, Strictness::Python).is_ok()
+}
+
+/// Appends a value that a reader has skipped, as a column of text shows it: a string is its content, and any other value is
+/// JSON without whitespace.
+pub fn put_text(value: &[u8], out: &mut Vec<u8>) {
+    match string(value) {
+        Some(text) => out.extend_from_slice(text.as_bytes()),
+        None => put_compact(value, out),
+    }
+}
+
+/// Appends a value that a reader has skipped, without whitespace and needless escapes. Numbers keep their digits.
+pub fn put_compact(mut value: &[u8], out: &mut Vec<u8>) {
+    while let Some(first) = value.first() {
+        let mut used = 1;
+        match first {
+            b' ' | b'\n' | b'\r' | b'\t' => {}
+            b',' if matches!(value[1..].trim_ascii_start().first(), Some(b']' | b'}')) => {}
+            b'"' => {
+                let mut json = Reader::new(value);
+                write::text(&lossy(json.string().unwrap_or_default()), out);
+                used = json.position();
+            }
+            _ => out.push(*first),
+        }
+        value = &value[used..];
+    }
+}
+
+/// Writes the name of an object's next field. The object has begun, and `out` ends with it.
+pub fn put_name(out: &mut Vec<u8>, name: &str) {
+    if out.last() != Some(&b'{') {
+        out.push(b',');
+    }
+    write::text(name, out);
+    out.push(b':');
+}
+
+fn parts<'a, T>(text: &'a [u8], [open, close]: [u8; 2], next: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Vec<T>> {
+    let mut json = Reader::new(text);
+    let mut has_more = (json.peek()? == open).then(|| json.open(close))??;
+    let mut found = Vec::with_capacity(if has_more { 16 } else { 0 });
+    while has_more {
+        found.push(next(&mut json)?);
+        has_more = json.more(close)?;
+    }
+    json.end().map(|()| found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_returned_as_they_were_written() {
+        let found = members(br#" { "a\n" : 1.10 , "b":[{"c":"]\""}, NaN],"a":null } "#).unwrap();
+        let shown: Vec<_> = found.iter().map(|(name, value)| (&**name, str::from_utf8(value).unwrap())).collect();
+        assert_eq!(shown, [("a\n", "1.10"), ("b", r#"[{"c":"]\""}, NaN]"#), ("a", "null")]);
+        assert_eq!(items(found[1].1).unwrap().len(), 2);
+        for wrong in ["", "[]", "{", "{,}", r#"{"a"}"#, r#"{"a":[}"#, r#"{"a":1 2}"#, "{a:1}", r#"{"a":1}{"b":2}"#] {
+            assert_eq!(members(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+}

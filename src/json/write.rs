@@ -1,0 +1,236 @@
+//! Writes numbers, texts and bytes as JSON, for Python's objects and for Arrow's cells alike.
+
+/// The spelling of the few values that have several. The bytes of a key choose its partition, so each way to send a key
+/// has a spelling that never changes.
+///
+/// | | [`Style::Value`] | [`Style::Python`] | [`Style::Arrow`] |
+/// |---|---|---|---|
+/// | large and small floats | `1e+16`, `1e-07` | the same | `1.0e10`, `1.0e-7` |
+/// | half a second | `.500` | `.500000` | `.500` |
+/// | no time | `PT0S` | the same | `P0D` |
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Style {
+    /// The value of a record.
+    Value,
+    /// A key of Python's objects.
+    Python,
+    /// A key of Arrow's columns, and the output of a command.
+    Arrow,
+}
+
+/// How values are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Options {
+    /// The spelling.
+    pub style: Style,
+    /// Whether numbers that JSON lacks are the words that Python's `json` reads. Otherwise they are null.
+    pub allow_nan: bool,
+}
+
+impl From<Style> for Options {
+    fn from(style: Style) -> Options {
+        Options { style, allow_nan: false }
+    }
+}
+
+/// Appends an integer of up to 64 bits.
+#[inline(always)]
+pub fn long(number: i64, out: &mut Vec<u8>) {
+    if !short_integer(number, out) {
+        out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    }
+}
+
+/// Appends any integer.
+pub fn integer(number: i128, out: &mut Vec<u8>) {
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+/// Appends a double with the fewest digits that identify it.
+pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
+    if !number.is_finite() {
+        let word = if number.is_nan() { "NaN" } else { ["Infinity", "-Infinity"][usize::from(number < 0.0)] };
+        return out.extend_from_slice(if options.allow_nan { word.as_bytes() } else { b"null" });
+    }
+    if options.style == Style::Arrow {
+        return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
+    }
+    let mut buffer = zmij::Buffer::new();
+    let text = buffer.format_finite(number).as_bytes();
+    if number.abs() >= 1e-4 || number == 0.0 {
+        return out.extend_from_slice(text);
+    }
+    // As in Python, a smaller number has an exponent of at least two digits.
+    let (sign, text) = text.split_at(usize::from(number < 0.0));
+    let parts: [&[u8]; 5] = match text {
+        [b'0', b'.', b'0', b'0', b'0', b'0', digits @ ..] => {
+            [sign, &digits[..1], if digits.len() > 1 { b"." } else { b"" }, &digits[1..], b"e-05"]
+        }
+        [.., b'-', _] => [sign, &text[..text.len() - 1], b"0", &text[text.len() - 1..], b""],
+        _ => [sign, text, b"", b"", b""],
+    };
+    parts.into_iter().for_each(|part| out.extend_from_slice(part));
+}
+
+/// Appends a float with the fewest digits that identify it among floats: as a double, 1.1 has more.
+pub fn float(number: f32, options: Options, out: &mut Vec<u8>) {
+    if options.style == Style::Arrow && number.is_finite() {
+        return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
+    }
+    let mut buffer = zmij::Buffer::new();
+    match buffer.format(number) {
+        text if (1e-3..1e9).contains(&number.abs()) || number == 0.0 => out.extend_from_slice(text.as_bytes()),
+        text => double(text.parse().unwrap_or(f64::NAN), options, out),
+    }
+}
+
+/// Appends bytes as a string of hexadecimal digits.
+pub fn bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    hex(bytes, out);
+    out.push(b'"');
+}
+
+/// Appends the 16 bytes of a UUID as a string with dashes.
+pub fn uuid(bytes: &[u8], out: &mut Vec<u8>) {
+    for (before, part) in b"\"----".iter().zip([0..4, 4..6, 6..8, 8..10, 10..16]) {
+        out.push(*before);
+        hex(bytes.get(part).unwrap_or_default(), out);
+    }
+    out.push(b'"');
+}
+
+fn hex(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)])));
+}
+
+/// Makes a name of the value that was written from `start` on, and appends the colon. Any value but a string is quoted.
+#[inline]
+pub fn end_name(start: usize, out: &mut Vec<u8>) {
+    if out.get(start) != Some(&b'"') {
+        let value = out.split_off(start);
+        text(&String::from_utf8_lossy(&value), out);
+    }
+    out.push(b':');
+}
+
+/// Appends a number of up to eight digits. Returns false, and appends nothing, for a larger one.
+#[inline(always)]
+fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
+    let size = number.unsigned_abs();
+    if size >= 100_000_000 {
+        return false;
+    }
+    // Each step halves all groups of digits at once, until each byte has one digit: the first one in the lowest.
+    let fours = (size / 10_000) | ((size % 10_000) << 32);
+    let hundreds = ((fours * 10_486) >> 20) & 0x0000_007F_0000_007F;
+    let pairs = hundreds | ((fours - hundreds * 100) << 16);
+    let tens = ((pairs * 103) >> 10) & 0x000F_000F_000F_000F;
+    let digits = tens | ((pairs - tens * 10) << 8);
+    let zeros = (digits.trailing_zeros() / 8).min(7);
+    if number < 0 {
+        out.push(b'-');
+    }
+    out.extend_from_slice(&((digits | 0x3030_3030_3030_3030) >> (8 * zeros)).to_le_bytes());
+    out.truncate(out.len() - zeros as usize);
+    true
+}
+
+/// Appends a text in quotes.
+#[inline]
+pub fn text(text: &str, out: &mut Vec<u8>) {
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    out.push(b'"');
+    let mut rest = text.as_bytes();
+    loop {
+        // Without an early end within a chunk, the compiler makes vector instructions of this.
+        let is_plain = |chunk: &&[u8; 32]| !chunk.iter().fold(false, |found, byte| found | is_special(*byte));
+        let plain = 32 * rest.as_chunks().0.iter().take_while(is_plain).count();
+        let end = plain + rest[plain..].iter().take_while(|byte| !is_special(**byte)).count();
+        out.extend_from_slice(&rest[..end]);
+        let Some((special, after)) = rest[end..].split_first() else { break };
+        escape(*special, out);
+        rest = after;
+    }
+    out.push(b'"');
+}
+
+fn escape(byte: u8, out: &mut Vec<u8>) {
+    let letter = match byte {
+        b'"' | b'\\' => byte,
+        0x08 => b'b',
+        0x0C => b'f',
+        b'\n' => b'n',
+        b'\r' => b'r',
+        b'\t' => b't',
+        _ => return out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+    };
+    out.extend_from_slice(&[b'\\', letter]);
+}
+
+/// Bytes that each row has.
+#[derive(Debug)]
+pub enum Constant {
+    /// Padded, because a copy of a fixed size needs no call; and their number.
+    Short([u8; 32], usize),
+    /// More than 32 bytes.
+    Long(Vec<u8>),
+}
+
+impl Constant {
+    /// Creates it.
+    pub fn new(bytes: &[u8]) -> Constant {
+        let mut padded = [0; 32];
+        let Some(start) = padded.get_mut(..bytes.len()) else { return Constant::Long(bytes.to_vec()) };
+        start.copy_from_slice(bytes);
+        Constant::Short(padded, bytes.len())
+    }
+
+    /// Appends the bytes.
+    #[inline(always)]
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Constant::Short(padded, length) => {
+                let end = out.len() + length;
+                out.extend_from_slice(padded);
+                out.truncate(end);
+            }
+            Constant::Long(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
+        let mut out = b"[".to_vec();
+        write(&mut out);
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn each_group_of_four_digits_is_written_as_rust_does() {
+        for number in (0..10_000).flat_map(|group| [group, -group, group * 10_000, group * 10_000 + 9_999 - group]) {
+            assert_eq!(written(|out| assert!(short_integer(number, out))), format!("[{number}"));
+        }
+        for number in [100_000_000, -100_000_000, i64::MIN, i64::MAX] {
+            assert_eq!(written(|out| assert!(!short_integer(number, out))), "[");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_text_is_written_as_serde_does(given in r#"([aé]{0,70}[\x00-\x20"\\/\x7f]{0,3}){0,4}"#) {
+            prop_assert_eq!(written(|out| text(&given, out)), format!("[{}", serde_json::to_string(&given).unwrap()));
+        }
+
+        #[test]
+        fn a_constant_is_written_whole(given in "a{0,40}") {
+            prop_assert_eq!(written(|out| Constant::new(given.as_bytes()).write(out)), format!("[{given}"));
+        }
+    }
+}
