@@ -29,20 +29,10 @@ if TYPE_CHECKING:
     from strandline._pipelines.windows import Call
 
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
-_NULLABLE = {
-    pa.type_for_alias(name.lower()): name for bits in (8, 16, 32, 64) for name in (f"Int{bits}", f"UInt{bits}")
-}
-_NULLABLE[pa.bool_()] = "boolean"
 # Marks a column of text that is written as the JSON that it is.
 _JSON = {"ARROW:extension:name": "arrow.json"}
 # The topic of the result of a pipeline without an output, which can only be previewed.
 NO_TOPIC = ""
-
-
-def _changes_as_object(kind: pa.DataType) -> bool:
-    """Return whether values of this type lose something within the objects that pandas makes of a nested column."""
-    is_lossy = pa.types.is_map(kind) or pa.types.is_temporal(kind) or kind in (pa.float32(), pa.float16())
-    return is_lossy or any(_changes_as_object(kind.field(at).type) for at in range(kind.num_fields))
 
 
 def to_frame(table: pa.Table, kind: str) -> Any:
@@ -50,15 +40,11 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     if kind == "pyarrow":
         return table
     if kind == "pandas":
-        # Otherwise one null would make floats of a column's integers, in some calls only.
-        pandas = needs("pandas", "a pipeline on pandas frames")
+        needs("pandas", "a pipeline on pandas frames")
+        from strandline import _pandas
 
-        def dtype(of: pa.DataType) -> Any:
-            if of in _NULLABLE:
-                return pandas.api.types.pandas_dtype(_NULLABLE[of])
-            return pandas.ArrowDtype(of) if pa.types.is_nested(of) and _changes_as_object(of) else None
-
-        return table.to_pandas(types_mapper=dtype, integer_object_nulls=True)
+        # Otherwise one null would change the type of a column, in some calls only.
+        return _pandas.to_frame(table, types_mapper=_pandas.stable_type)
     for at, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))
