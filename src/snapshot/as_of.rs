@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_arrow::schema_values::catalog::SCHEMAS_TOPIC;
 use strandline_broker::AsOf;
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::AsOfError;
 use strandline_log::LogReader;

@@ -1,7 +1,7 @@
 """The reference deployment: each procedure of the operating pages runs from the page's own commands, under traffic.
 
-It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. Only ports and the host
-name differ from the pages. The name is one that certificates have without its address, as real host names are.
+It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. Only ports and the
+host name differ from the pages. The name is one that certificates have without its address, as real host names are.
 """
 
 import os
