@@ -9,7 +9,7 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The program that opens a URL, and its first arguments.
-pub(crate) const BROWSER: (&str, &[&str]) = ("xdg-open", &[]);
+pub(crate) const BROWSER: (&str, &[&str]) = (if cfg!(target_os = "macos") { "open" } else { "xdg-open" }, &[]);
 /// Whether other users are kept out of private folders and files.
 pub(crate) const HAS_PRIVATE_FILES: bool = true;
 

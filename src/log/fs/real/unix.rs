@@ -89,17 +89,17 @@ pub(super) fn lock(file: &fs::File) -> io::Result<()> {
 
 /// Returns the holder of a file's lock. `written` returns the name in the file.
 pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
-    // A JVM takes a lock that belongs to a process, and the kernel names that process. The query takes no lock.
-    if let Some(lock) = rustix::process::fcntl_getlk(file, &Flock::from(FlockType::WriteLock))? {
-        return Ok(Some(lock.pid.map_or_else(|| "(unknown)".to_owned(), |pid| pid.to_string())));
-    }
-    // Our own lock can only be tested by trying to take it. A shared lock is used, and closing the file releases
-    // it.
+    // Our own lock can only be tested by trying to take it. This comes first, because on macOS the query below sees
+    // that lock too, without its owner.
     match rustix::fs::flock(file, FlockOperation::NonBlockingLockShared) {
-        Ok(()) => Ok(None),
-        Err(Errno::WOULDBLOCK) => Ok(Some(written())),
-        Err(error) => Err(error.into()),
+        Ok(()) => {}
+        Err(Errno::WOULDBLOCK) => return Ok(Some(written())),
+        Err(error) => return Err(error.into()),
     }
+    rustix::fs::flock(file, FlockOperation::Unlock)?;
+    // A JVM takes a lock that belongs to a process, and the kernel names that process. The query takes no lock.
+    let lock = rustix::process::fcntl_getlk(file, &Flock::from(FlockType::WriteLock))?;
+    Ok(lock.map(|lock| lock.pid.map_or_else(|| "(unknown)".to_owned(), |pid| pid.to_string())))
 }
 
 /// Other files need space too, so a reserved one takes at most this part of what is free.
@@ -125,8 +125,9 @@ pub(super) fn reserve(path: &Path, len: u64) {
     }
 }
 
+/// Syncs a file before its folder. On macOS `sync_all` flushes the whole drive, which the folder's sync does once.
 pub(super) fn sync_file(path: &Path) -> io::Result<()> {
-    fs::File::open(path)?.sync_all()
+    Ok(rustix::fs::fsync(fs::File::open(path)?)?)
 }
 
 /// Writes all parts, and returns the position after them.
