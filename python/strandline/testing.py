@@ -175,8 +175,8 @@ class Clusters:
         spec : ClusterSpec
             The configuration of the cluster, with a seed.
         name : str, optional
-            What the processes that share a folder call this seed. A function at the top level of a module needs none.
-            Any other seed without a name is called once in each process.
+            What the processes that share a folder call this seed. The default is the name of its function, which
+            does not tell apart the seeds from one factory. A seed without any name is called once in each process.
         """
         seeded = self.running(spec)
         if seeded is None:
@@ -186,7 +186,7 @@ class Clusters:
 
     def _seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
         assert spec.seed is not None
-        if name is None and inspect.isfunction(spec.seed) and "<" not in spec.seed.__qualname__:
+        if name is None and inspect.isfunction(spec.seed):
             name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
         if self._shared is None or name is None:
             cluster = spec.start()
