@@ -20,6 +20,8 @@ USER 1000
 ENV KAFKA_LOG_DIR=/var/lib/kafka/data
 VOLUME /var/lib/kafka/data
 EXPOSE 9092 9404
-HEALTHCHECK --interval=5s --timeout=3s CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9404/readyz"]
+# After a kill, the check of the logs may take minutes. The first success ends the start period.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=10m \
+    CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9404/readyz"]
 ENTRYPOINT ["strandline"]
 CMD ["serve", "--from-env", "--http", "0.0.0.0:9404"]

@@ -41,11 +41,17 @@ sdist: $(BUILDER) notices ## pack the sources in dist/, and try a wheel that pip
 	$(BIN)/maturin sdist --out dist
 	$(TRY) $(call newest,strandline-[0-9]*.tar.gz)
 
-binary: notices ## pack the plain binary for this system in dist/
-	cargo build --locked --profile $(PROFILE) --bin strandline
-	$(CARGO_TARGET_DIR)/$(PROFILE)/strandline$(EXE) --version
+VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+BUILD := $(if $(findstring --zig,$(PORTABLE)),cargo-zigbuild zigbuild --target $(HOST).2.17,cargo build --target $(HOST))
+BUILT := $(CARGO_TARGET_DIR)/$(HOST)/$(PROFILE)
+
+# Only Python and Visual Studio bring the C runtime to Windows, so the binary contains it.
+binary: export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS := -C target-feature=+crt-static
+binary: $(if $(findstring --zig,$(PORTABLE)),$(CROSS)) notices ## pack the plain binary for this system in dist/
+	PATH="$$PWD/$(BIN):$$PATH" $(BUILD) --locked --profile $(PROFILE) --bin strandline
+	$(BUILT)/strandline$(EXE) --version
 	mkdir -p dist
-	tar -czf dist/strandline-$(HOST).tar.gz LICENSE* -C $(CARGO_TARGET_DIR)/$(PROFILE) strandline$(EXE)
+	tar -czf dist/strandline-$(VERSION)-$(HOST).tar.gz LICENSE* -C $(BUILT) strandline$(EXE)
 
 notices: LICENSE-THIRD-PARTY ## collect the licence notices of the crates, which wheels then carry
 
@@ -65,7 +71,7 @@ workflows: $(CHECKERS) ## check the workflows in .github
 	$(CHECKERS)/actionlint
 
 $(CHECKERS):
-	micromamba create -q -y -p $(dir $@) -c conda-forge actionlint cargo-deny
+	micromamba create -q -y -p $(dir $@) -c conda-forge actionlint=1.7.12 cargo-deny=0.19.0
 
 macos: $(CROSS) ## check that all code compiles for macOS
 	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)

@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -18,12 +19,12 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
       - run: rustup component add clippy rustfmt
       # The rolling upgrade builds the last release from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/cache@v4
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/cache@v6
         with:
           path: ~/.cache/strandline
           key: dependencies-${{ hashFiles('Cargo.lock') }}
@@ -35,5 +36,5 @@ jobs:
     container: rust:1.95-bookworm
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: make windows

@@ -33,9 +33,9 @@ jobs:
             command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: ${{ matrix.command }}

@@ -1,9 +1,11 @@
-# A tag such as v1.2.3 builds and tries everything, and then publishes it. See docs/releases.md.
+# A tag such as v1.2.3 builds and tries everything, and then publishes it. A start by hand publishes nothing.
+# See docs/releases.md.
 name: Release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -12,37 +14,58 @@ env:
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  crates:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
+      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: make licenses advisories
+
   sdist:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: The tag has the version of Cargo.toml
+        if: github.event_name == 'push'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
-      - run: make licenses advisories sdist
-      - uses: actions/upload-artifact@v4
+      - run: make sdist
+      - name: The page for PyPI is ready
+        if: ${{ !cancelled() }}
+        run: python3 packaging/check_page.py
+      - uses: actions/upload-artifact@v7
         with:
           name: python-sdist
           path: dist/*.tar.gz
 
   native:
     strategy:
+      fail-fast: false
       matrix:
-        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-15]
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.os }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: make wheel binary
-      - uses: actions/upload-artifact@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.x"
+          check-latest: true
+      - name: The newest Python takes the wheel too
+        run: python tests/wheels/try_installed.py dist/*.whl
+      - uses: actions/upload-artifact@v7
         with:
           name: python-${{ matrix.os }}
           path: dist/*.whl
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: binary-${{ matrix.os }}
           path: dist/*.tar.gz
@@ -54,52 +77,75 @@ jobs:
         shell: bash
     steps:
       - run: git config --global core.autocrlf false
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: choco install make --yes --no-progress
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: make wheel binary
-      - uses: actions/upload-artifact@v4
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.x"
+          check-latest: true
+      - name: The newest Python takes the wheel too
+        run: python tests/wheels/try_installed.py dist/*.whl
+      - uses: actions/upload-artifact@v7
         with:
           name: python-windows
           path: dist/*.whl
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: binary-windows
           path: dist/*.tar.gz
 
   musl:
     strategy:
+      fail-fast: false
       matrix:
         os: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.os }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # Not as the job's container, because actions do not run in Alpine on ARM64.
       - run: >-
           docker run --rm --volume "$PWD:/source" --workdir /source "rust:$RUSTUP_TOOLCHAIN-alpine"
           sh -c 'apk add bash build-base patchelf python3 && make wheel'
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: python-musl-${{ matrix.os }}
           path: dist/*.whl
 
+  image:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+      - run: docker build -f packaging/Dockerfile -t strandline .
+      - run: docker run --detach --name broker strandline
+      - name: The container becomes healthy, and returns a record
+        timeout-minutes: 5
+        run: |
+          until [ "$(docker inspect --format '{{.State.Health.Status}}' broker)" = healthy ]; do sleep 1; done
+          echo UA | docker exec --interactive broker strandline produce flights
+          docker exec broker strandline consume flights --offset beginning --count 1 | grep UA
+      - run: docker logs broker
+        if: failure()
+
   publish:
-    needs: [sdist, native, windows, musl]
+    if: github.event_name == 'push'
+    needs: [ci, crates, sdist, native, windows, musl, image]
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:
       contents: write
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: python-*
           merge-multiple: true
           path: dist
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: binary-*
           merge-multiple: true
@@ -108,6 +154,8 @@ jobs:
         with:
           # So that the job can be run again if its last step has failed.
           skip-existing: true
-      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes binaries/*
+      - run: >-
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes
+          --prerelease=${{ contains(github.ref_name, '-') }} binaries/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,4 +1,4 @@
-"""The installed wheel on Windows or under Wine: what differs there in files, sockets and processes."""
+"""The installed wheel on each system: what differs on Windows or under Wine in files, sockets and processes."""
 
 import asyncio
 import errno
@@ -18,7 +18,7 @@ import strandline as sl
 from strandline.explore import ExplorationError, explore
 from strandline.testing import Clusters, ClusterSpec
 
-pytestmark = pytest.mark.skipif(sys.platform != "win32", reason="for Windows")
+on_windows = pytest.mark.skipif(sys.platform != "win32", reason="for Windows")
 
 COMMAND = [sys.executable, "-m", "strandline"]
 
@@ -195,7 +195,7 @@ def test_a_queue_gives_each_job_to_one_worker() -> None:
 
 def test_asyncio_is_woken_on_its_default_loop() -> None:
     async def main() -> list[bytes | None]:
-        assert isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
+        assert sys.platform != "win32" or isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
         async with sl.Cluster() as cluster:
             async with cluster.async_producer() as producer:
                 await asyncio.gather(*[producer.send("flights", str(number)) for number in range(100)])
@@ -236,6 +236,7 @@ def test_test_processes_share_a_seeded_cluster(tmp_path: Path) -> None:
     assert seeded == ["once"]
 
 
+@on_windows
 def test_names_that_the_disk_confuses_are_refused() -> None:
     with sl.Cluster() as cluster:
         send(cluster, "Orders", "upper")
@@ -256,11 +257,12 @@ def test_init_writes_a_cluster_that_starts(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     written = run("init", tmp_path / "new", "127.0.0.1", "--port", str(port))
-    assert "The keys and passwords are not protected" in written.stdout, written.stderr
+    assert ("The keys and passwords are not protected" in written.stdout) == (sys.platform == "win32"), written.stderr
     with served(tmp_path / "new/node-1/server.properties"):
         assert "admin" in run("users", "list", "--command-config", tmp_path / "new/admin.properties").stdout
 
 
+@on_windows
 def test_what_needs_unix_is_refused() -> None:
     with pytest.raises(sl.errors.InvalidRequestError, match="isolation='process' does not work on Windows"):
         sl.Cluster(isolation="process")
@@ -268,6 +270,7 @@ def test_what_needs_unix_is_refused() -> None:
         explore(print)
 
 
+@on_windows
 def test_a_login_by_kerberos_is_refused(tmp_path: Path) -> None:
     keytab = tmp_path / "keytab"
     keytab.write_bytes(b"\x05\x02")

@@ -11,7 +11,7 @@ HERE = Path(__file__).resolve().parent
 
 
 def main(package: str) -> None:
-    """Fail unless the example prints its row, and `round.py` passes. On Windows, `test_windows.py` must pass too."""
+    """Fail unless the example prints its row, the command starts, and `round.py` and `test_windows.py` pass."""
     example = re.findall(r"```python\n(.*?)```", (HERE.parents[1] / "README.md").read_text("utf-8"), re.DOTALL)[0]
     url = package if "://" in package else Path(package).resolve().as_uri()
     with tempfile.TemporaryDirectory() as folder:
@@ -21,9 +21,9 @@ def main(package: str) -> None:
         shown = subprocess.run([python, "-c", example], cwd=folder, stdout=subprocess.PIPE, text=True, check=True)
         assert re.search(r"UA +2\.5", shown.stdout), shown.stdout
         subprocess.run([python, HERE / "round.py"], cwd=folder, check=True)
-        if sys.platform == "win32":
-            subprocess.run([python, "-m", "pip", "install", "-q", "pytest", "pytest-timeout"], check=True)
-            subprocess.run([python, "-m", "pytest", HERE / "test_windows.py"], cwd=folder, check=True)
+        subprocess.run([python.with_name("strandline"), "--version"], check=True)
+        subprocess.run([python, "-m", "pip", "install", "-q", "pytest", "pytest-timeout"], check=True)
+        subprocess.run([python, "-m", "pytest", HERE / "test_windows.py"], cwd=folder, check=True)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,23 @@
+"""Fails if README cannot be the project's page on PyPI, where relative links are dead and there is no checkout."""
+
+import re
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+
+
+def problems(readme: str, project: str) -> list[str]:
+    """Return what is wrong with the texts of README and of pyproject.toml."""
+    links = re.findall(r"\]\((?!https?:|#)([^)]+)\)", readme)
+    found = [f"README.md links to {link}: it must be an absolute URL" for link in links]
+    if not re.search(r"pip install '?strandline", readme):
+        found.append("README.md must show pip install strandline")
+    if "[project.urls]" not in project:
+        found.append("pyproject.toml must have [project.urls]")
+    return found
+
+
+if __name__ == "__main__":
+    texts = ((ROOT / name).read_text("utf-8") for name in ("README.md", "pyproject.toml"))
+    sys.exit("\n".join(problems(*texts)) or 0)
