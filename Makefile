@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-python test-portable test-peers soak setup peers verify doc fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help demo test test-rust test-python test-portable test-peers soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -100,6 +100,9 @@ verify: $(TOOLS) ## check the format, lints and Python types
 doc: $(BUILDER) ## build the documentation of the crates, and check its links
 	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
 
+docs: $(VENV)/.docs ## build the site of the manual in site/, and check its links
+	$(BIN)/zensical build --strict --clean
+
 fix: $(TOOLS) ## format the code, and apply the fixes of the linters
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt && rustfmt --edition 2024 $(API_FILES)
@@ -128,7 +131,7 @@ pictures: $(TOOLS) $(INSTALLED) ## take the pictures of the console in docs/pict
 	PYTHONPATH=tests $(BIN)/python tests/python/write_pictures.py
 
 clean: ## delete everything that these targets created
-	rm -rf $(VENV) .peers dist LICENSE-THIRD-PARTY $(CARGO_TARGET_DIR)
+	rm -rf $(VENV) .peers dist site .cache LICENSE-THIRD-PARTY $(CARGO_TARGET_DIR)
 
 include packaging/release.mk
 
@@ -136,8 +139,8 @@ $(BUILDER): pyproject.toml
 	PYTHON=$(PYTHON) tests/install.sh venv && touch $@
 
 # Each of these files stands for the dependency group of its name in pyproject.toml.
-$(addprefix $(VENV)/.,spark big-data notebooks): $(TOOLS)
-$(addprefix $(VENV)/.,dev spark big-data notebooks cross): $(VENV)/.%: $(BUILDER)
+$(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
+$(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BUILDER)
 	$(BIN)/python -m pip install -q --group $* && touch $@
 
 $(DUCKDB): $(BUILDER)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 import yaml
@@ -101,6 +102,16 @@ def test_nodes_agree_without_a_cluster_id_and_create_the_named_topics(tmp_path: 
         assert [len(one.replicas) for one in client.topic("orders").describe().partitions] == [3] * 4
         assert admin.describe_configs(topic="prices")["cleanup.policy"].value == "compact"
     assert "KAFKA_CREATE_TOPICS has odd:x, which is not created" in (tmp_path / "log-1").read_text()
+
+
+def test_the_service_of_the_guide_has_its_topics_and_a_registry(tmp_path: Path) -> None:
+    [text] = re.findall(r"```yaml\n(.*?)```", (PACKAGING.parent / "docs/replace-container.md").read_text(), re.DOTALL)
+    port = free_port()
+    text = text.replace("kafka:909", "node-1:909").replace("0.0.0.0:8081", f"127.0.0.1:{port}")
+    with running([yaml.safe_load(text)["services"]["kafka"]["environment"]], tmp_path) as client:
+        until("the topics exist", lambda: {"orders", "prices"} <= set(client.admin().list_topics()))
+        with urlopen(f"http://127.0.0.1:{port}/subjects", timeout=60) as response:
+            assert json.load(response) == []
 
 
 def test_a_jaas_file_has_the_users_of_each_listener(tmp_path: Path) -> None:

@@ -75,7 +75,22 @@ def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
 
 
 # The examples on the pages about testing are tests, which `test_pytest_plugin.py` and `test_explore.py` run.
-PROGRAMS = [page for page in PAGES if page.stem not in ("testing", "crash-points") and examples(page)]
+WITH_OUTPUT = [page for page in PAGES if "```output\n" in page.read_text()]
+PROGRAMS = [p for p in PAGES if p.stem not in ("testing", "crash-points") and examples(p) and p not in WITH_OUTPUT]
+
+
+@pytest.mark.parametrize("page", WITH_OUTPUT, ids=lambda page: page.stem)
+def test_the_examples_of_a_page_print_what_it_shows(page: Path, tmp_path: Path) -> None:
+    """The blocks of a page run as one program, in an empty folder. Its tests run under pytest."""
+    code = "\n\n".join(examples(page))
+    (tmp_path / "test_page.py").write_text(code)
+    runner = ["-m", "pytest", "-q", "-s", "-p", "no:cacheprovider"] if "\ndef test_" in code else []
+    ran = subprocess.run(
+        [sys.executable, *runner, "test_page.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    shown = "".join(re.findall(r"```output\n(.*?)```", page.read_text(), re.DOTALL))
+    assert re.sub(r"\.+\n\d+ passed in .*\n$", "", ran.stdout) == shown
 
 
 @pytest.mark.parametrize("page", PROGRAMS, ids=lambda page: page.stem)
@@ -109,8 +124,9 @@ def test_the_pages_link_to_each_other_and_to_files_that_exist() -> None:
     for page in PAGES:
         for target in re.findall(r"\]\((?!https?:)([^)#]+)\)", page.read_text()):
             assert (page.parent / target).exists(), f"{page.name}: {target}"
-    listed = set(re.findall(r"\]\(docs/([\w-]+\.md)\)", PAGES[0].read_text()))
-    assert listed == {page.name for page in PAGES[1:]}
+    for contents in ("mkdocs.yml", "docs/index.md"):
+        listed = set(re.findall(r"[\w-]+\.md", (ROOT / contents).read_text()))
+        assert listed | {"index.md"} == {page.name for page in PAGES[1:]}, contents
 
 
 def test_the_extra_in_readme_has_what_its_example_needs() -> None:

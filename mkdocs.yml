@@ -1,0 +1,53 @@
+# The site of the manual: `make docs` builds it in `site`.
+site_name: Strandline
+theme:
+  features: [content.code.copy, navigation.sections, navigation.footer, search.highlight]
+nav:
+  - Home: index.md
+  - Install: install.md
+  - Tutorial: tutorial.md
+  - Write and read:
+      - Consume and commit: consume.md
+      - Frames, tables and asyncio: python.md
+      - queues.md
+      - transactions.md
+      - schemas.md
+  - Process:
+      - Query with DuckDB: query.md
+      - pipelines.md
+      - iceberg.md
+      - big-data.md
+  - Test:
+      - testing.md
+      - forks.md
+      - faults.md
+      - crash-points.md
+  - Move here:
+      - Replace the Kafka container: replace-container.md
+  - Operate:
+      - containers.md
+      - clusters.md
+      - operations.md
+      - security.md
+      - authorization.md
+      - backup.md
+      - tiered-storage.md
+      - metrics.md
+      - console.md
+      - doctor.md
+  - Explanations:
+      - concepts.md
+      - choices.md
+      - delivery.md
+      - architecture.md
+      - durability.md
+  - Reference:
+      - reference.md
+      - command-line.md
+      - configuration.md
+      - compatibility.md
+      - glossary.md
+  - Project:
+      - benchmarks.md
+      - releases.md
+      - development.md
