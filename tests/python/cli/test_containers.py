@@ -17,6 +17,7 @@ import yaml
 
 import strandline as sl
 from support import ROOT
+from support.brokers import free_port
 from support.waiting import until
 
 PACKAGING = ROOT / "packaging"
