@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import operator
 import sys
 import threading
 import weakref
@@ -14,6 +15,7 @@ from strandline._strandline import _at_exit
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Iterator
     from types import FrameType
 
 # The outermost frame of the main thread.
@@ -71,7 +73,11 @@ def is_orderly_call() -> bool:
     """Return whether the caller handles neither an exception nor a signal, both of which interrupt its work."""
     if sys.exc_info()[1] is not None:
         return False
-    frame = sys._getframe() if threading.current_thread() is threading.main_thread() else None
+    is_main = threading.current_thread() is threading.main_thread()
+    if is_main and not threading.main_thread().is_alive():
+        # This is a hook of `atexit`.
+        return has_program_returned()
+    frame = sys._getframe() if is_main else None
     while frame is not None:
         if _is_signal_handler(frame):
             return False
@@ -91,6 +97,29 @@ def _is_signal_handler(frame: FrameType) -> bool:
     return any(argument is frame.f_back for argument in arguments)
 
 
+class Polled(list[Any]):
+    """The messages of a poll. A loop that stops before the last one has left work undone, whatever has stopped it."""
+
+    __slots__ = ("_loops",)
+    _loops: list[Iterator[Any]]
+
+    def __iter__(self) -> Iterator[Any]:
+        """Begin a loop. Of the earlier ones, only the furthest is kept."""
+        loop = super().__iter__()
+        if (loops := getattr(self, "_loops", None)) is not None:
+            loops[:] = [*sorted(loops, key=operator.length_hint)[:1], loop]
+        return loop
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy it as a plain list."""
+        return list, (self[:],)
+
+
+def has_stopped_early(loops: list[Iterator[Any]]) -> bool:
+    """Return whether there were loops over a poll, and none of them has come to its last message."""
+    return bool(loops) and all(map(operator.length_hint, loops))
+
+
 class TaskEnd:
     """How a task has ended. It does not keep the task alive, which may hold the client."""
 
@@ -102,13 +131,21 @@ class TaskEnd:
 
     def _note(self, task: asyncio.Task[Any]) -> None:
         # `task.exception()` would keep asyncio from logging an exception that nothing has retrieved.
-        self.has_returned = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
+        has_result = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
+        self.has_returned = has_result and not _is_cancelling(task)
 
     def is_here_or_has_returned(self) -> bool:
-        """Return whether it is the current task, or has ended without an exception."""
+        """Return whether it is the current task, or has ended without an exception. A cancelled task is neither."""
         if (task := self.task()) is not None:
             self._note(task)
+            if _is_cancelling(task):
+                return False
         return self.has_returned or task_end() is self
+
+
+def _is_cancelling(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task was cancelled, also if it has caught that. Python 3.10 does not know."""
+    return bool(getattr(task, "cancelling", int)())
 
 
 def task_end() -> TaskEnd | None:

@@ -7,14 +7,14 @@
 //! A client that is dropped has only the second step. Without the first, nothing in work counts as finished.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::PyTuple;
+use pyo3::types::{PyList, PyTuple};
 
 /// The time that an object has beyond its limit, to report what it could not do.
 const GRACE: Duration = Duration::from_millis(500);
@@ -64,6 +64,9 @@ pub struct Taker {
     thread: AtomicU64,
     /// A `TaskEnd` of `_closing.py`.
     task: Mutex<Option<Py<PyAny>>>,
+    /// The loops over the list of the last poll, which count only if no message was taken since.
+    loops: Mutex<Option<Py<PyList>>>,
+    has_polled: AtomicBool,
 }
 
 impl Taker {
@@ -71,6 +74,21 @@ impl Taker {
     #[inline]
     pub fn note_thread(&self) {
         self.thread.store(this_thread(), Ordering::Relaxed);
+        self.has_polled.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns the result of a poll: a list of these messages that notes the loops over it.
+    pub fn polled(&self, messages: Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        let py = messages.py();
+        if messages.is_empty()? {
+            return Ok(messages.unbind());
+        }
+        let (polled, loops) = (module(py)?.call_method1(pyo3::intern!(py, "Polled"), (messages,))?, PyList::empty(py));
+        polled.setattr(pyo3::intern!(py, "_loops"), &loops)?;
+        // The former object is dropped after the lock is released.
+        let _former = self.loops.lock().replace(loops.unbind());
+        self.has_polled.store(true, Ordering::Relaxed);
+        Ok(polled.unbind())
     }
 
     /// Notes that the current task takes messages.
@@ -84,6 +102,12 @@ impl Taker {
 
     /// Returns whether this end shows that the taker has finished its messages.
     pub fn has_finished(&self, py: Python<'_>, ending: Ending) -> PyResult<bool> {
+        let loops = self.loops.lock().as_ref().map(|loops| loops.clone_ref(py));
+        if let Some(loops) = loops.filter(|_| self.has_polled.load(Ordering::Relaxed))
+            && module(py)?.call_method1("has_stopped_early", (loops,))?.is_truthy()?
+        {
+            return Ok(false);
+        }
         let task = self.task.lock().as_ref().map(|task| task.clone_ref(py));
         let is_taker = match task.filter(|task| !task.is_none(py)) {
             Some(task) => task.call_method0(py, "is_here_or_has_returned")?.is_truthy(py)?,

@@ -532,7 +532,7 @@ faces! {
         #[pyo3(text_signature = "($self, max_records=None, timeout=1.0)")]
         fn poll(
             &self, py: Python<'_>, max_records: Option<Most>, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
-        ) -> PyResult<Vec<Message>> {
+        ) -> PyResult<Py<PyAny>> {
             reading::poll(py, self.0.inner()?, shared::most(max_records)?, convert::timeout(timeout)?)
         }
 

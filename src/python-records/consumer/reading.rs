@@ -20,7 +20,7 @@ pub(super) fn poll(
     inner: &Arc<Inner>,
     most: Option<usize>,
     timeout: Option<Duration>,
-) -> PyResult<Vec<Message>> {
+) -> PyResult<Py<PyAny>> {
     inner.taker.note_thread();
     inner.buffer.lock().finish();
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
@@ -32,7 +32,7 @@ pub(super) fn poll(
         let messages = inner.take(most.unwrap_or(usize::MAX));
         let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (left.is_zero() && waited) {
-            return Ok(messages);
+            return inner.taker.polled(messages.into_pyobject(py)?);
         }
         waited = true;
         Inner::wait(py, inner.clone().advance(most, left, false))?;
@@ -111,7 +111,7 @@ pub(super) fn later(
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
-            return Ok(Step::Done(messages.into_pyobject(py)?.unbind()));
+            return Ok(Step::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
         }
         waited = true;
         let started = running.insert(Running::start(py, inner.clone().advance(most, left, false), false)?);

@@ -5,6 +5,7 @@ begins with `idle` comes after the last message instead. A producer sends ten re
 """
 
 import asyncio
+import atexit
 import contextlib
 import multiprocessing
 import signal
@@ -72,7 +73,7 @@ def take(offset: int, close: Callable[[], object]) -> bool:
     return offset < LAST or END.startswith("idle")
 
 
-ORDERLY = ("close", "block", "client block", "exit", "unsubscribe")
+ORDERLY = ("close", "block", "client block", "exit", "atexit", "unsubscribe")
 
 
 def read() -> None:
@@ -87,6 +88,8 @@ def read() -> None:
         messages = reader if CLIENT == "consumer" else (it for _ in iter(int, 1) for it in reader.poll(2))
         offsets = (message.offset for message in messages)
     kept.append(reader)
+    if END.startswith("atexit"):
+        atexit.register(reader.close)
     block = client if "client" in END else reader if "block" in END or END.startswith("idle") else None
     try:
         with contextlib.suppress(sl.errors.ClosedError), block or contextlib.nullcontext():

@@ -1,7 +1,9 @@
 """However a program ends, nothing is committed that it has not finished, and nothing that it has sent is dropped."""
 
 import asyncio
+import contextlib
 import os
+import pickle
 import signal
 import subprocess
 import sys
@@ -25,6 +27,8 @@ IDLE = ["idle handler closes", "idle handler closes client", "idle thread closes
 READERS = [
     *[("consumer", end, 10) for end in [*ORDERLY, "unsubscribe", *IDLE]],
     *[("consumer", end, 3) for end in IN_WORK + SIGNALS],
+    ("consumer", "atexit", 10),
+    ("consumer", "atexit exception", 3),
     *[("poll", end, 10) for end in ["close", "exit", "idle handler closes"]],
     *[("poll", end, 2) for end in ["exception", "block exception", "handler closes"]],
     *[("async consumer", end, 10) for end in ["close", "block", "client block"]],
@@ -133,6 +137,31 @@ def test_an_error_keeps_what_the_program_has_said(
     with pytest.raises(ConnectionError):
         work()
     assert committed(cluster, ten) == expected
+
+
+@pytest.mark.parametrize(("last", "expected"), [(1, 0), (3, 4)])
+def test_a_poll_is_finished_only_if_its_loop_has_come_to_its_end(
+    cluster: sl.Cluster, ten: sl.Topic, last: int, expected: int
+) -> None:
+    with cluster.consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
+        messages = consumer.poll(4, timeout=None)
+        assert pickle.loads(pickle.dumps(messages))[last].offset == last
+        assert next(message for message in messages if message.offset == last)
+    assert committed(cluster, ten) == expected
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task does not know that it has caught a cancellation")
+def test_a_cancellation_that_is_caught_leaves_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    async def work() -> None:
+        async with cluster.async_consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
+            with contextlib.suppress(asyncio.CancelledError):
+                async for message in consumer:
+                    if message.offset == 3:
+                        asyncio.current_task().cancel()
+                        await asyncio.Event().wait()
+
+    asyncio.run(work())
+    assert committed(cluster, ten) == 3
 
 
 def test_a_commit_in_on_revoke_leaves_out_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
