@@ -4208,7 +4208,7 @@ class Admin(_Admins):
     ) -> Topic: ...
     def create_topics(
         self,
-        topics: dict[str, int],
+        topics: dict[str, int] | Topics,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
@@ -4398,7 +4398,7 @@ class AsyncAdmin(_Admins):
     ) -> _Later[Topic]: ...
     def create_topics(
         self,
-        topics: dict[str, int],
+        topics: dict[str, int] | Topics,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use arrow_schema::SchemaRef;
-use strandline_common::clock::duration_millis;
 use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::units;
 
 use super::ScanError;
 use super::schema::Shape;
@@ -42,7 +42,7 @@ impl Position {
 
     /// Parses a duration back from `now`: "500ms", "90s", "15m", "12h", "7d". Returns `None` for any other text.
     pub fn ago(text: &str, now: Timestamp) -> Option<Position> {
-        let millis = duration_millis(text)?;
+        let millis = units::millis(text)?;
         Some(Position::Time(now.saturating_sub(millis.round() as i64)))
     }
 }

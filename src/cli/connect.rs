@@ -53,9 +53,9 @@ impl Connect {
         pairs.extend(file_pairs.map(|(key, value)| (*key, value.as_str())));
         pairs.extend(servers.map(|servers| ("bootstrap.servers", servers)));
         pairs.extend(own);
-        for config in &self.client_configs {
-            pairs.push(pair("-X", config.reveal())?);
-        }
+        let given: Vec<_> =
+            self.client_configs.iter().map(|text| pair("-X", text.reveal())).collect::<Result<_, _>>()?;
+        pairs.extend(given.iter().map(|(key, value)| (*key, value.as_str())));
         pairs.retain(|(key, _)| !is_for_registry(key));
         // A later value replaces an earlier one, also if its key is written differently.
         let (values, notices) = Values::client(scope, pairs)?;
@@ -73,7 +73,7 @@ impl Connect {
         pairs.extend(file.registry);
         for config in &self.client_configs {
             let (key, value) = pair("-X", config.reveal())?;
-            pairs.push((key.to_owned(), value.to_owned()));
+            pairs.push((key.to_owned(), value));
         }
         let settings = Settings::of(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Sentence(error.0))?;
         settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
@@ -90,10 +90,11 @@ impl Connect {
     }
 }
 
-/// Splits the `KEY=VALUE` argument of `option`.
-pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str), Failure> {
+/// Splits the `KEY=VALUE` argument of `option`. A duration or a size with a unit becomes the number that its key takes.
+pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String), Failure> {
     text.split_once('=')
         .filter(|(key, _)| !key.is_empty())
+        .map(|(key, value)| (key, strandline_common::units::config_text(key, value)))
         .ok_or_else(|| Failure::Sentence(format!("{option} {text:?}: it must be KEY=VALUE")))
 }
 

@@ -77,7 +77,7 @@ impl Format {
         };
         for pair in &self.overrides {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
-            settings.set(key, value);
+            settings.set(key, &value);
         }
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
             (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),

@@ -46,7 +46,7 @@ impl StoreArgs {
 /// Parses the arguments of `--store-option`.
 pub(super) fn store_options(given: &[String]) -> Result<Options, Failure> {
     let pairs = given.iter().map(|option| pair("--store-option", option));
-    pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned()))).collect()
+    pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
 /// Returns the limits of retention that a new topic gets from a broker; `None` if they cannot be read.

@@ -78,7 +78,7 @@ impl Serve {
         }
         for pair in &self.overrides {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
-            settings.set(key, value);
+            settings.set(key, &value);
         }
         let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {

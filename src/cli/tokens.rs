@@ -9,9 +9,9 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strandline_admin::Admin;
 use strandline_admin::delegation_tokens::DelegationToken;
-use strandline_common::clock::duration_millis;
 use strandline_common::datetime;
 use strandline_common::principal::Principal;
+use strandline_common::units;
 use strandline_config::Scope;
 
 use super::Failure;
@@ -77,7 +77,7 @@ enum Action {
 
 /// Parses a duration such as `12h`.
 fn duration(text: &str) -> Result<Duration, String> {
-    let millis = duration_millis(text).ok_or("it must be like 90s, 15m, 12h or 7d")?;
+    let millis = units::millis(text).ok_or("it must be like 90s, 15m, 12h or 7d")?;
     // A number that is too large becomes the largest one.
     Ok(Duration::from_millis(millis as u64))
 }

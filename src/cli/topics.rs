@@ -133,7 +133,7 @@ impl Topics {
                     name: name.clone(),
                     partitions: *partitions,
                     replication_factor: *replication_factor,
-                    configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+                    configs: configs.map(|(key, value)| (key.to_owned(), value)).collect(),
                     ..NewTopic::default()
                 };
                 let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
@@ -257,10 +257,10 @@ async fn alter(
     admin: &Admin,
     name: &str,
     partitions: Option<i32>,
-    configs: &[(&str, &str)],
+    configs: &[(&str, String)],
     deleted: &[String],
 ) -> Result<(), Failure> {
-    let set = configs.iter().map(|(key, value)| Alteration::Set((*key).to_owned(), (*value).to_owned()));
+    let set = configs.iter().map(|(key, value)| Alteration::Set((*key).to_owned(), value.clone()));
     let alterations: Vec<_> = set.chain(deleted.iter().map(|key| Alteration::Delete(key.clone()))).collect();
     if partitions.is_none() && alterations.is_empty() {
         return Err(Failure::Sentence("nothing to alter: use --partitions, --config or --delete-config".to_owned()));
@@ -310,6 +310,6 @@ fn replication(topic: &TopicView) -> usize {
     topic.partitions.first().map_or(0, |partition| partition.replicas.len())
 }
 
-fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, &'a str)>, Failure> {
+fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, String)>, Failure> {
     texts.iter().map(|text| pair(option, text)).collect()
 }

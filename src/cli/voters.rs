@@ -65,7 +65,7 @@ impl AddVoter {
         };
         for pair in &self.overrides {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
-            settings.set(key, value);
+            settings.set(key, &value);
         }
         if !settings.is_set("node.id") || !settings.is_set("process.roles") {
             return Err("node.id and process.roles must be set: is this a controller's configuration?".into());

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::clock::{Clock, ManualClock, duration_millis};
+use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::NodeId;
+use strandline_common::units;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::{self, Change, ClusterState, Control, Pending};
 use strandline_metrics::samples::Sample;
@@ -55,7 +56,7 @@ impl LocalControl {
 
     async fn advance(&self, duration: &str) -> Result<(), String> {
         let clock = self.clock.as_ref().ok_or("this cluster uses the machine's clock, which cannot be advanced")?;
-        let millis = duration_millis(duration).filter(|millis| (0.0..=LONGEST).contains(millis));
+        let millis = units::millis(duration).filter(|millis| (0.0..=LONGEST).contains(millis));
         let wrong =
             || format!("the duration is {duration:?}: it must be like 90s, 15m, 12h or 7d, and at most 100 years");
         clock.pass(Duration::from_millis(millis.ok_or_else(wrong)? as u64)).await;

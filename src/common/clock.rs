@@ -23,21 +23,6 @@ use tokio::time::Instant;
 
 use super::ids::Timestamp;
 
-/// Parses a duration such as "500ms", "90s", "15m", "12h" or "7d" to milliseconds; `None` for anything else.
-pub fn duration_millis(text: &str) -> Option<f64> {
-    let at = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-    let (number, unit) = text.split_at(at);
-    let factor = match unit {
-        "ms" => 1.0,
-        "s" => 1e3,
-        "m" => 60e3,
-        "h" => 3600e3,
-        "d" => 86_400e3,
-        _ => return None,
-    };
-    number.parse::<f64>().ok().map(|number| number * factor)
-}
-
 /// A future that ends when its time has come.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A future that ends with a turn to work.

@@ -22,3 +22,4 @@ pub mod shutdown;
 pub mod soak;
 pub mod token_bucket;
 pub mod transport;
+pub mod units;

@@ -12,12 +12,13 @@ use pyo3::{PyClass, PyClassInitializer};
 use strandline_admin::configs::Resource;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp};
+use strandline_common::units;
 pub use strandline_json::time::SECONDS;
 use strandline_json::time::likely_unit;
 use strandline_json::write::Style;
 
 use crate::errors;
-use crate::kinds::{self, units};
+use crate::kinds;
 
 /// The names of the argument with a callable for tokens: those of other clients.
 pub(crate) const TOKEN_PROVIDERS: [&str; 4] =
@@ -160,10 +161,6 @@ pub fn untracked<T: PyClass + Into<PyClassInitializer<T>>>(py: Python<'_>, value
     Ok(made)
 }
 
-/// The ends of the names of configs that are times, with the milliseconds in their units.
-const UNITS: [(&str, f64); 4] = [("ms", 1.0), ("seconds", 1e3), ("minutes", 60e3), ("hours", 3600e3)];
-/// The words in the names of configs that are sizes, or sizes per second.
-const SIZES: [&str; 5] = ["bytes", "byte", "size", "memory", "throttled"];
 /// The ends of the names of configs that are paths.
 const PATHS: [&str; 5] = ["location", "dir", "dirs", "file", "keytab"];
 
@@ -202,20 +199,13 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     if let Ok(truth) = value.cast::<PyBool>() {
         return Ok(truth.is_true().to_string());
     }
-    let in_unit = |millis: f64| {
-        let unit = UNITS.iter().find(|(unit, _)| name.rsplit(['.', '_']).next() == Some(*unit));
-        unit.map(|(_, length)| format!("{:.0}", millis / length))
-    };
     if let Ok(text) = value.cast::<PyString>()
         && !PATHS.iter().any(|end| name.ends_with(end))
     {
-        let text = text.to_str()?;
-        let is_size = name.split(['.', '_']).any(|word| SIZES.contains(&word));
-        let size = || units::bytes(text).filter(|_| is_size).map(|bytes| bytes.to_string());
-        return Ok(units::millis(text).and_then(in_unit).or_else(size).unwrap_or_else(|| text.to_owned()));
+        return Ok(units::config_text(name, text.to_str()?));
     }
     if let Ok(seconds) = value.call_method0("total_seconds").and_then(|seconds| seconds.extract::<f64>()) {
-        return in_unit(seconds * 1e3).ok_or_else(|| {
+        return units::in_unit_of(name, seconds * 1e3).ok_or_else(|| {
             PyTypeError::new_err(format!("{name} is a timedelta: it is not a time, so it must be a number or text"))
         });
     }
@@ -231,7 +221,9 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         return Ok(parts.join(","));
     }
     if value.is_instance_of::<PyInt>() || value.extract::<f64>().is_ok() {
-        return Ok(value.str()?.to_str()?.to_owned());
+        // A product such as `seconds * 1000` is a float, also if it is whole.
+        let text = value.str()?.to_str()?.to_owned();
+        return Ok(text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned));
     }
     let kind = value.get_type().name()?;
     Err(PyTypeError::new_err(format!("{name} is {kind}: it must be str, int, float, bool, or a list of these")))

@@ -12,8 +12,9 @@ use strandline_arrow::source::SharedSource;
 use strandline_arrow::{Scan, ScanError, ScanOptions};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::units;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::kinds::{self, units};
+use strandline_python_runtime::kinds;
 use strandline_python_runtime::{convert, errors};
 use strandline_python_source as source;
 

@@ -11,8 +11,6 @@
 //!
 //! A list is any iterable except text and mappings. [`crate::arg`] applies the converters to the parameters of the bindings.
 
-pub mod units;
-
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -22,6 +20,7 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyMapping, PyString, PyTuple, PyType};
 use strandline_common::ids::TopicPartition;
+use strandline_common::units;
 use strandline_config::properties;
 use strandline_security::files;
 

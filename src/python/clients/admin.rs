@@ -121,15 +121,15 @@ faces! {
         ///
         /// Parameters
         /// ----------
-        /// topics : dict of str to int
-        ///     The number of partitions of each topic, by its name.
+        /// topics : dict of str to int, or list of str
+        ///     The number of partitions of each topic, by its name. Those in a list have one partition.
         /// replication_factor, config, exist_ok, **configs
         ///     For all of these topics, as in `Cluster.create_topic`.
         #[pyo3(signature = (topics, replication_factor=None, config=None, *, exist_ok=false, **configs))]
         fn create_topics(
             &self,
             py,
-            topics: BTreeMap<String, i32>,
+            #[pyo3(from_py_with = super::new_topics::counted)] topics: BTreeMap<String, i32>,
             replication_factor: Option<i16>,
             config: Option<Config<'_>>,
             exist_ok: bool,

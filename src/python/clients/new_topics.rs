@@ -13,6 +13,14 @@ use strandline_python_source::Source;
 
 use crate::clients::topic::Topic;
 
+/// Returns the number of partitions of each topic, from a dict of them or from names alone.
+pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i32>> {
+    if topics.is_instance_of::<pyo3::types::PyDict>() {
+        return topics.extract();
+    }
+    Ok(strandline_python_runtime::kinds::topics("topics", topics)?.into_iter().map(|name| (name, 1)).collect())
+}
+
 /// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
 /// `alone` is set.
 pub(crate) fn create_topics(

@@ -162,7 +162,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_the_stub_gives_each_parameter_the_type_of_its_kind() -> None:
     others = {(it.name, it.kind) for it in parameters() if re.fullmatch(NAMES, it.name) and it.kind not in KINDS}
-    assert others == {("partitions", "int"), ("topics", "dict[str, int]")}
+    assert others == {("partitions", "int"), ("topics", "dict[str, int] | Topics")}
 
 
 @pytest.mark.parametrize("parameter", [it for it in parameters() if it.kind in KINDS], ids=str)
@@ -222,6 +222,17 @@ def test_a_config_has_the_unit_of_its_key(new_topic: Callable[..., sl.Topic]) ->
     configs = new_topic(retention_ms="1min", segment_ms=60_000, retention_bytes="2GiB").configs()
     values = [configs[key].value for key in ("retention.ms", "segment.ms", "retention.bytes")]
     assert values == ["60000", "60000", str(2 << 30)]
+
+
+def test_commands_and_whole_floats_spell_a_config_alike() -> None:
+    with sl.Cluster() as cluster:
+        configs = ["--config", "retention.ms=2d", "--config", "retention.bytes=2GiB", "-X", "request.timeout.ms=1min"]
+        command = ["topics", "create", "a", "-b", cluster.bootstrap_servers, *configs]
+        subprocess.run([sys.executable, "-m", "strandline", *command], check=True)
+        cluster.admin().create_topics(["b"], retention_ms=2 * 86_400.0 * 1000, retention_bytes=2.0**31)
+        for name in "ab":
+            values = [cluster.topic(name).configs()[key].value for key in ("retention.ms", "retention.bytes")]
+            assert values == ["172800000", "2147483648"]
 
 
 def test_a_quota_takes_a_size() -> None:

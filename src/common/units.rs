@@ -1,6 +1,6 @@
 //! Text with a unit: durations and sizes.
 
-use strandline_common::datetime::parse_duration_nanos;
+use crate::datetime::parse_duration_nanos;
 
 /// The units of time as pandas and SQL spell them, with their milliseconds. Months and years have no fixed length.
 const TIMES: [(&[&str], f64); 8] = [
@@ -26,6 +26,24 @@ const SIZES: [(&str, i64); 9] = [
     ("gib", 1 << 30),
     ("tib", 1 << 40),
 ];
+
+/// The ends of the names of configs that are times, with the milliseconds in their units.
+const TIME_KEYS: [(&str, f64); 4] = [("ms", 1.0), ("seconds", 1e3), ("minutes", 60e3), ("hours", 3600e3)];
+/// The words in the names of configs that are sizes, or sizes per second.
+const SIZE_KEYS: [&str; 5] = ["bytes", "byte", "size", "memory", "throttled"];
+
+/// Returns a duration in the unit with which the name of a config ends; `None` if that config is no time.
+pub fn in_unit_of(key: &str, millis: f64) -> Option<String> {
+    let (_, length) = TIME_KEYS.iter().find(|(unit, _)| key.rsplit(['.', '_']).next() == Some(*unit))?;
+    Some(format!("{:.0}", millis / length))
+}
+
+/// Returns the value of a config as Kafka spells it: "7d" and "2GiB" become numbers, and other text is unchanged.
+pub fn config_text(key: &str, text: &str) -> String {
+    let is_size = key.split(['.', '_']).any(|word| SIZE_KEYS.contains(&word));
+    let size = || bytes(text).filter(|_| is_size).map(|bytes| bytes.to_string());
+    millis(text).and_then(|millis| in_unit_of(key, millis)).or_else(size).unwrap_or_else(|| text.to_owned())
+}
 
 /// Splits text into its first number, the unit after that number, and the rest.
 fn term(text: &str) -> Option<(f64, &str, &str)> {
