@@ -5,6 +5,7 @@
 //! | before it creates a cluster | each node that its settings name | it joins instead, if one of them has a metadata log (`founding`) |
 //! | before the only voter leads again after a start | the same | as in the next row |
 //! | each second while it leads | those of them that do not follow it, and each stranger that has contacted it | of two quorums, the smaller one stops |
+//! | before a voter joins a leader | the node that it would join | it does not join an unknown node of a smaller quorum |
 //!
 //! A rival is a node with the same cluster id that calls itself the active controller, and is no voter of this quorum. A
 //! deposed leader may do that for a moment, so it must do it twice, a second apart, while this node leads in one term. The
@@ -105,6 +106,18 @@ impl Core {
     pub(super) fn is_voter(&self, id: NodeId, directory_id: Uuid) -> bool {
         let is_same = |known: Uuid| known == directory_id || known.is_zero() || directory_id.is_zero();
         self.voter(id).is_some_and(|voter| is_same(voter.directory_id))
+    }
+
+    /// Returns whether this node is a voter, and `other` is an unknown node of a quorum with fewer voters.
+    pub(super) async fn is_of_smaller_quorum(&self, other: &Voter) -> bool {
+        let voters = self.other_voters();
+        if self.voter(self.node.id).is_none() || voters.is_empty() {
+            return false;
+        }
+        self.ask_all(vec![other.clone()]).await.iter().any(|(_, answer)| {
+            let is_known = voters.iter().any(|voter| voter.directory_id == answer.directory_id);
+            !is_known && (1..self.size().0).contains(&answer.voters)
+        })
     }
 
     /// Asks the nodes that do not follow this one for their leader, and then that leader. Returns the largest rival.

@@ -130,6 +130,9 @@ impl Core {
     /// Sends hello to a node. Returns whether it is the leader and accepted this node.
     async fn send_hello(&self, to: &Voter, wants_vote: bool) -> Result<bool, Unwelcome> {
         let unheard = |problem: String| Unwelcome { problem, is_lasting: false };
+        if self.is_of_smaller_quorum(to).await {
+            return Err(unheard("it belongs to another quorum".to_owned()));
+        }
         let answer = tokio::select! {
             answer = self.peers.hello(to, true, wants_vote) => answer.map_err(unheard)?,
             () = self.clock.sleep(PATIENCE) => return Err(unheard("no answer".to_owned())),

@@ -8,6 +8,7 @@
 //! there may be another leader. If that lasts as long again, it resigns: it sends no more heartbeats and entries, which
 //! would keep voters from an election if only their responses are lost. openraft cannot step down by itself, so the node
 //! asks the voters for their state instead. If a majority responds, it continues, and learns whether it was replaced.
+//! A leader whose vote was removed resigns for good.
 //!
 //! openraft does nothing else while it waits for the disk, and a disk that is busy with records can take a second to sync
 //! the log. So a leader then sends signs of life instead of heartbeats, and followers respond to them at once. If one
@@ -77,6 +78,12 @@ impl Core {
         let patience = self.timing.election.1 * 2;
         let is_silent = silent.is_some_and(|silent| u128::from(silent) > patience.as_millis());
         self.peers.has_resigned() || is_silent && !self.is_followed_within(patience)
+    }
+
+    /// Returns whether a committed change has taken this node's vote. openraft would let it go on leading.
+    fn has_lost_vote(&self) -> bool {
+        let membership = self.raft().server_metrics().borrow().membership_config.clone();
+        !membership.voter_ids().any(|id| id == self.node.id) && *self.state.applied.borrow() >= *membership.log_id()
     }
 
     /// Returns whether a majority responded within this time, also to signs of life.
@@ -248,7 +255,7 @@ pub(super) async fn beat(core: Arc<Core>) {
                 awaited = (operation, if operation == awaited.0 { awaited.1 + 1 } else { 0 });
                 unanswered = if core.is_reached_within(patience) { 0 } else { unanswered.saturating_add(1) };
                 let hangs = operation != 0 && core.timing.heartbeat * awaited.1 >= SLOWEST_DISK;
-                core.peers.set_resigned(hangs || core.timing.heartbeat * unanswered > patience);
+                core.peers.set_resigned(hangs || core.has_lost_vote() || core.timing.heartbeat * unanswered > patience);
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {

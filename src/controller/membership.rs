@@ -95,6 +95,15 @@ impl Core {
         self.peers.has_answered_within(id, self.timing.election.1 * 2)
     }
 
+    /// Waits for earlier changes of the members. A leader that has lost its vote by one of them makes no further change.
+    async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Refusal> {
+        let (alone, us) = (self.members.lock().await, self.node.id);
+        let raft = self.raft();
+        let votes =
+            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().any(|id| id == us));
+        if votes.await == Ok(true) && self.deciding_term().is_some() { Ok(alone) } else { Err(self.not_controller()) }
+    }
+
     pub(super) fn add_voter(&self, voter: Voter, timeout: Duration) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
             self.deciding_term().ok_or_else(|| self.not_controller())?;
@@ -123,15 +132,14 @@ impl Core {
                 let sentence = format!("node {id} did not catch up with the metadata log in time");
                 return Err(Refusal::new(ErrorCode::REQUEST_TIMED_OUT, sentence));
             }
-            let _alone = self.members.lock().await;
+            let _alone = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
     }
 
     pub(super) fn add_observer(&self, observer: Voter) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
-            self.deciding_term().ok_or_else(|| self.not_controller())?;
-            let _alone = self.members.lock().await;
+            let _alone = self.begin_change().await?;
             self.peers.learn(observer.id, &observer.host, observer.port);
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let id = observer.id;
@@ -154,8 +162,7 @@ impl Core {
 
     pub(super) fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
-            let _alone = self.members.lock().await;
-            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let _alone = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let voter = membership.voter_ids().find(|voter| *voter == id);
             let voter = voter.and_then(|id| membership.membership().get_node(&id));
@@ -172,8 +179,7 @@ impl Core {
 
     fn remove_observer(&self, id: NodeId) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
-            let _alone = self.members.lock().await;
-            self.deciding_term().ok_or_else(|| self.not_controller())?;
+            let _alone = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             if membership.voter_ids().any(|voter| voter == id) {
                 let sentence =
@@ -203,8 +209,7 @@ impl Core {
         if !is_joint() {
             return Ok(());
         }
-        let _alone = self.members.lock().await;
-        self.deciding_term().ok_or_else(|| self.not_controller())?;
+        let _alone = self.begin_change().await?;
         if is_joint() { self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
     }
 

@@ -112,7 +112,7 @@ impl Peers {
         if !self.resigned.swap(resigned, Ordering::Relaxed) && resigned {
             tracing::warn!(
                 node = self.us.id,
-                "resigning as the quorum's leader: no majority of the voters responds, or this node's disk hangs"
+                "resigning as the quorum's leader: no majority responds, this node's disk hangs, or it has no vote"
             );
         }
     }

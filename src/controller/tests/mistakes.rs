@@ -37,6 +37,14 @@ struct Operator {
 }
 
 impl Operator {
+    async fn start(seed: u64) -> Operator {
+        let (mut coast, random) = (Coast::default(), StdRng::seed_from_u64(seed));
+        coast.format(&IDS);
+        let mut operator = Operator { coast, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
+        operator.run_all_in_any_order().await;
+        operator
+    }
+
     /// Starts a node with these voters in its settings.
     async fn run(&mut self, id: NodeId, voters: &[NodeId]) {
         let cluster_id = Some(format!("cluster {}", self.restores));
@@ -156,10 +164,7 @@ fn no_mistake_leaves_two_clusters_or_loses_a_change() {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         superseded += runtime.block_on(async {
-            let (mut coast, random) = (Coast::default(), StdRng::seed_from_u64(seed));
-            coast.format(&IDS);
-            let mut operator = Operator { coast, random, restores: 0, acknowledged: Vec::new(), superseded: 0 };
-            operator.run_all_in_any_order().await;
+            let mut operator = Operator::start(seed).await;
             for _ in 0..5 {
                 operator.check().await;
                 operator.make_a_mistake().await;
@@ -203,4 +208,35 @@ async fn a_node_that_listens_on_all_addresses_keeps_the_name_in_its_settings() {
             coast.kill(id).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_does_not_follow_a_second_cluster_that_has_started_before_it() {
+    let mut operator = Operator::start(0).await;
+    operator.check().await;
+    for id in IDS {
+        operator.coast.kill(id).await;
+    }
+    operator.coast.lose_disk(1);
+    format_dir(&operator.coast.disks[&1], Path::new("/data"), &[operator.coast.node(1)], &[], NOW).unwrap();
+    for id in [1, 2] {
+        operator.run(id, &[]).await;
+        pass(5).await;
+    }
+    assert!(operator.coast.nodes[&1].quorum().observers.is_empty(), "node 2 has joined the second cluster");
+    operator.run(3, &[]).await;
+    operator.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_given_up_its_vote_hands_over_and_changes_no_further_member() {
+    let mut operator = Operator::start(0).await;
+    operator.check().await;
+    let leader = operator.coast.leader(&IDS).await;
+    let (removed, added) =
+        tokio::join!(leader.remove_voter(leader.core.node.id, Uuid::ZERO), leader.add_observer(voter(4)));
+    assert_eq!((removed, added.map_err(|refusal| refusal.code)), (Ok(()), Err(ErrorCode::NOT_CONTROLLER)));
+    pass(5).await;
+    let leaders: Vec<NodeId> = IDS.into_iter().filter(|id| operator.coast.nodes[id].leader().borrow().is_us).collect();
+    assert!(leaders.len() == 1 && leaders[0] != leader.core.node.id, "{leaders:?} lead");
 }
