@@ -158,6 +158,8 @@ class Trial:
             if self._zombie is not None:
                 self._wake(self._zombie)
             has_ended = False
+        if not self._living():
+            return True
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
             if self._is_settled(has_ended) or self._silence > 3 * (self._rules.quiet + self._startup):
@@ -166,7 +168,8 @@ class Trial:
             for instance in self._living():
                 instance.stop()
             self._progress()
-        return not self._living()
+        # An exit that a tick has shown meanwhile is for the next step.
+        return False
 
     def _wake(self, zombie: Instance) -> None:
         self._note("fault", "the first instance goes on")

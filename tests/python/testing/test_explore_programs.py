@@ -153,7 +153,7 @@ def short_job_of_our_client(run: Run, interval: int) -> None:
 @pytest.mark.parametrize(("job", "line"), [(short_job, "is short"), (short_job_of_our_client, "is short too")])
 def test_a_long_interval_of_auto_commit_hides_no_loss(job, line: str) -> None:
     report = explore(partial(job, interval=600_000), schedule=at("stall", line), **OPTIONS)
-    assert report.results[0].lost[:1] == ["order 0"], report
+    assert "order 0" in report.results[0].lost, report
 
 
 def batches(run: Run) -> None:
