@@ -105,7 +105,9 @@ __all__ = [
     "__version__",
     "_after_fork",
     "_at_exit",
+    "_commit_soon",
     "_error_table",
+    "_json_texts",
     "connect",
     "main",
     "open_log",
@@ -3461,8 +3463,8 @@ class _Admins:
 
         Parameters
         ----------
-        topics : dict of str to int
-            The number of partitions of each topic, by its name.
+        topics : dict of str to int, or list of str
+            The number of partitions of each topic, by its name. Those in a list have one partition.
         replication_factor, config, exist_ok, **configs
             For all of these topics, as in `Cluster.create_topic`.
         """

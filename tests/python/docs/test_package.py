@@ -64,11 +64,14 @@ def test_a_missing_docstring_is_found() -> None:
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # Libraries that are imported only for type checking; aliases of a `Literal`, which stubtest takes for a union;
-    # the modules that import Ray or Spark; and cached functions.
+    # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a
+    # subclass of a named tuple.
     allowed = tmp_path / "allowed"
-    names = r"\w+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)"
+    names = r"\w+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|_pipelines\.\w+\.pa"
     names += r"|_explore\.\w+\.(Expectation|Kind|Verdict)|_engines\.(ray|spark)_source.*"
-    allowed.write_text(rf"strandline\.({names}|_loops\._steps)")
+    names += r"|_loops\._steps|_engines\.dask_frame\._is_unparsable|_pipelines\.sql\.parsed"
+    names += r"|_explore\.clients\.\w+@\d+|_objects\._NONE|_pipelines\.specs\.PipelineStatus"
+    allowed.write_text(rf"strandline\.({names})")
     # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
     config = tmp_path / "mypy.ini"

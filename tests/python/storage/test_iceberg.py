@@ -62,7 +62,7 @@ def test_fields_of_json_are_columns_that_change_with_the_records(cluster):
     ]
     bad = tables.load_table("topics.flights~dlq").scan().to_arrow().to_pylist()
     assert [(row["offset"], row["value"]) for row in bad] == [(1, b"not JSON")]
-    assert "unexpected 'o'" in bad[0]["error"]
+    assert "at byte 1" in bad[0]["error"]
     assert {("topics", "flights"), ("topics", "flights~dlq")} <= set(tables.list_tables("topics"))
     assert topic.scan().count() == 3
 
