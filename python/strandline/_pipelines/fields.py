@@ -64,6 +64,8 @@ def as_text(kind: pa.DataType) -> pa.DataType:
         return pa.struct([it.with_type(as_text(it.type)) for it in kind])
     if pa.types.is_list(kind):
         return pa.list_(kind.value_field.with_type(as_text(kind.value_type)))
+    if pa.types.is_large_list(kind):
+        return pa.large_list(kind.value_field.with_type(as_text(kind.value_type)))
     return pa.string() if pa.types.is_null(kind) else kind
 
 
@@ -85,11 +87,11 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
         own = dict(zip(cells.type.names, cells.flatten(), strict=True))
         parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
-    if pa.types.is_list(kind):
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         # Arrow cannot combine a mask with the offsets of a slice.
         cells = pa.concat_arrays([cells])
         items = _converted(cells.values, kind.value_type)
-        return pa.ListArray.from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+        return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
     if pa.types.is_nested(cells.type) or "binary" in str(cells.type):
         return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
     return cells.cast(kind)

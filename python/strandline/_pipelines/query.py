@@ -115,6 +115,8 @@ class Query:
         self.spec = spec
         self._connection: Any = None
         self._has_ends = False
+        # The inputs and columns without a type that the query has needed as text.
+        self._texts: list[tuple[str, str]] = []
         names = [*spec.rows, *spec.tables]
         if isinstance(spec.query, str):
             reads_windows = spec.sql is not None and spec.sql.reads_windows
@@ -159,7 +161,7 @@ class Query:
             inputs["windows"] = pa.table({"window_start": bounds[:-1], "window_end": bounds[1:]})
         results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends:
-            with suppress(*_mistakes() if names_end else ()):
+            with suppress(*mistakes() if names_end else ()):
                 results = self._results(inputs)
         if results is None:
             results = self._results(inputs | {name: _with_ends(inputs[name], grid) for name in spec.rows})
@@ -183,30 +185,59 @@ class Query:
         return table.append_column("window_start", starts)
 
     def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
-        """Run the query. A column that has had no value has no type: it is tried as text and as null."""
-        texts = {name: pa.schema(as_text(pa.struct(table.schema))) for name, table in inputs.items()}
-        untyped = {
-            it.name
-            for name, table in inputs.items()
-            for it in table.schema
-            if it.type != texts[name].field(it.name).type
-        }
+        """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
+        untyped = [
+            (name, it.name) for name, table in inputs.items() for it in table.schema if as_text(it.type) != it.type
+        ]
         if not untyped:
             return self._converted(self._run(inputs))
-        # DuckDB casts null to any type, and the libraries of frames do not.
-        attempts = [inputs, {name: conformed(table, texts[name]) for name, table in inputs.items()}]
-        first, second = attempts if self.spec.sql is not None else attempts[::-1]
         try:
-            results = self._converted(self._run(first))
-        except _mistakes() as error:
-            try:
-                results = self._converted(self._run(second))
-            except _mistakes():
-                raise error from None
+            results = self._converted(self._run(inputs))
+        except self._failures():
+            if (found := self._with_fewest_texts(inputs, untyped)) is None:
+                raise
+            results = found
         if self.spec.value_format == "json":
             return results
+        if self.spec.sql is None:
+            results = {topic: _with_nested_texts(table) for topic, table in results.items()}
         # The schema of the output must not fix them as text.
-        return {topic: _without_types(table, untyped) for topic, table in results.items()}
+        return {topic: _without_types(table, {it for _, it in untyped}) for topic, table in results.items()}
+
+    def _failures(self) -> tuple[type[BaseException], ...]:
+        """Return the errors after which the query is tried with other types. A function may raise any."""
+        polars = sys.modules.get("polars")
+        of_functions = (Exception, *([polars.exceptions.PanicException] if polars else []))
+        return of_functions if self.spec.sql is None else mistakes()
+
+    def _with_fewest_texts(
+        self, inputs: dict[str, pa.Table], untyped: list[tuple[str, str]]
+    ) -> dict[str, pa.Table] | None:
+        """Return the results with text for only those untyped columns that need it; `None` if the query still fails."""
+
+        def attempt(texts: list[tuple[str, str]]) -> dict[str, pa.Table] | None:
+            typed = {}
+            for name, table in inputs.items():
+                fields = [it.with_type(as_text(it.type)) if (name, it.name) in texts else it for it in table.schema]
+                typed[name] = conformed(table, pa.schema(fields))
+            with suppress(*self._failures()):
+                return self._converted(self._run(typed))
+            return None
+
+        if self.has_side_effects:
+            return attempt(untyped)
+        if self._texts and (results := attempt(self._texts)) is not None:
+            return results
+        for texts in [untyped, *([it] for it in untyped if len(untyped) > 1)]:
+            if (results := attempt(texts)) is not None:
+                break
+        else:
+            return None
+        for column in [*texts]:
+            if (fewer := [it for it in texts if it != column]) and (found := attempt(fewer)) is not None:
+                texts, results = fewer, found
+        self._texts = texts
+        return results
 
     def _converted(self, results: Any) -> dict[str, pa.Table]:
         spec = self.spec
@@ -293,7 +324,7 @@ def _instant(grid: Grid) -> pa.DataType:
     return pa.timestamp("ms", grid.zone or "UTC")
 
 
-def _mistakes() -> tuple[type[Exception], ...]:
+def mistakes() -> tuple[type[Exception], ...]:
     """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
     polars, duckdb = sys.modules.get("polars"), sys.modules.get("duckdb")
     of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
@@ -307,6 +338,12 @@ def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:
     starts = pc.unique(table["window_start"])
     ends = pa.array([grid.end(start) for start in starts.cast(pa.int64()).to_pylist()], starts.type)
     return table.append_column("window_end", ends.take(pc.index_in(table["window_start"], starts)))
+
+
+def _with_nested_texts(table: pa.Table) -> pa.Table:
+    """Give the type text to the untyped parts of nested columns, because a schema cannot leave those out."""
+    fields = [it if pa.types.is_null(it.type) else it.with_type(as_text(it.type)) for it in table.schema]
+    return conformed(table, pa.schema(fields))
 
 
 def _without_types(table: pa.Table, names: set[str]) -> pa.Table:

@@ -1,0 +1,61 @@
+"""The columns of an input whose fields are rare, have had no value, or change their type."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pandas as pd
+import polars as pl
+import pytest
+
+import strandline as sl
+from support.pipelines import pipeline, written
+
+INFERRED = {"events": sl.rows("in", time="ts")}
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def put(cluster: sl.Cluster, *rows: Any) -> None:
+    with cluster.producer() as producer:
+        for row in rows:
+            producer.send("in", row)
+
+
+def summed(events: pd.DataFrame) -> Any:
+    return events.groupby("window_start").tip.sum()
+
+
+def filled(events: pl.DataFrame) -> Any:
+    return events.select(pl.col("tip").fill_null(0))
+
+
+def filled_beside_text(events: pl.DataFrame) -> Any:
+    return events.select(pl.col("tip").fill_null(0), pl.col("note").str.to_uppercase())
+
+
+def added_beside_text(events: pl.DataFrame) -> Any:
+    return events.select((pl.col("tip") + 0).fill_null(0), pl.col("note").str.to_uppercase())
+
+
+@pytest.mark.parametrize("query", [summed, filled, filled_beside_text, added_beside_text])
+def test_a_field_without_values_is_text_only_if_the_query_needs_that(cluster: sl.Cluster, query: Any) -> None:
+    for row in ({"ts": 0, "tip": None, "note": None}, {"ts": 1000, "tip": 4, "note": "a"}):
+        put(cluster, row)
+        pipeline(cluster, query, inputs=INFERRED).run(until="end")
+    assert written(cluster, column="tip") == [0, 4]
+
+
+@pytest.mark.parametrize("value_format", ["json", "avro", "protobuf", "json-schema"])
+def test_an_output_takes_the_later_values_of_untyped_columns(cluster: sl.Cluster, value_format: str) -> None:
+    def renamed(events: pl.DataFrame) -> Any:
+        return events.select("ts", "tags", "user", remark="note")
+
+    for ts, text in [(0, None), (1000, "a")]:
+        put(cluster, {"ts": ts, "note": text, "user": text, "tags": [text] if text else []})
+        pipeline(cluster, renamed, inputs=INFERRED, key="user", value_format=value_format).run(until="end")
+    last = cluster.topic("out").to_pyarrow(value="json" if value_format == "json" else "schema").to_pylist()[-1]
+    assert (last["tags"], last["user"], last["remark"]) == (["a"], "a", "a")
