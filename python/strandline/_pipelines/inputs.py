@@ -20,7 +20,7 @@ from strandline._pipelines.times import is_text
 from strandline._pipelines.watermarks import Upstream, topic_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from strandline._pipelines.specs import Spec
     from strandline._strandline import NativeScan
@@ -148,7 +148,18 @@ class Reader:
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
             if self._named - {*OF_RECORDS, *self.fields.names, *(f"value.{it}" for it in self.fields.names)}:
-                self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=self.fields)._native)
+                self.search()
+
+    def search(self) -> bool:
+        """Add the fields of all records of the topic. Return whether the columns have changed."""
+        known = self.fields
+        if self._infers and known is not None:
+            self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native)
+        elif self._has_fields and self.options["value"] != "json":
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
+                self._with_known_fields(self._without_errors(_reading.schema(scan).empty_table()))
+        return self.fields != known
 
     def _widen(self, scan: NativeScan) -> None:
         """Continue the fields with those of all records of a scan."""
@@ -294,6 +305,12 @@ class Reader:
         """Return the known fields with the names of their columns."""
         fields = list(self.fields or ())
         return pa.schema(map(pa.Field.with_name, fields, column_names([it.name for it in fields])))
+
+
+def search_all(readers: Iterable[Reader]) -> bool:
+    """Search each input of rows for fields. Return whether any has other columns now. Tables are read whole anyway."""
+    changes = [reader.search() for reader in readers if isinstance(reader.input, Rows)]
+    return any(changes)
 
 
 class WatermarkReader:

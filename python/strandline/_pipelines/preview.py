@@ -14,10 +14,17 @@ import pyarrow.compute as pc
 from strandline._pipelines.checks import Tables, dependence, slices
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
 from strandline._pipelines.fields import column_names, concat
-from strandline._pipelines.inputs import KeptTable, Reader, by_partition, last_of_each_key, watermark_readers
+from strandline._pipelines.inputs import (
+    KeptTable,
+    Reader,
+    by_partition,
+    last_of_each_key,
+    search_all,
+    watermark_readers,
+)
 from strandline._pipelines.lanes import ERROR, NEVER, OFFSET, PARTITION, REASON, STAMP
 from strandline._pipelines.merge import ranked
-from strandline._pipelines.query import to_table
+from strandline._pipelines.query import mistakes, to_table
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, source_of
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import last_state
@@ -43,6 +50,7 @@ class Inputs(NamedTuple):
     tables: Tables
     start: Start
     upstreams: dict[str, Upstream]
+    readers: dict[str, Reader]
 
 
 def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
@@ -64,7 +72,7 @@ def of_topics(spec: Spec, client: Any, start: Any, end: Any) -> Inputs:
     for reader in watermarks.values():
         reader.read()
     tables = {name: _table(readers[name]) for name in spec.tables}
-    return Inputs(rows, tables, begin, {name: reader.upstream for name, reader in watermarks.items()})
+    return Inputs(rows, tables, begin, {name: reader.upstream for name, reader in watermarks.items()}, readers)
 
 
 def _table(reader: Reader) -> pa.Table:
@@ -89,7 +97,7 @@ def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
         raise TypeError(sentence)
     given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
-    return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {})
+    return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
 
 
 def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
@@ -156,7 +164,14 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
         warnings.warn(sentence + advice, stacklevel=4)
     run = partial(query, empty={name: table.slice(0, 0) for name, table in inputs.rows.items()}, tables=inputs.tables)
-    results = run(whole := windows.whole())
+    whole = windows.whole()
+    try:
+        results = run(whole)
+    except mistakes():
+        if not search_all(inputs.readers.values()):
+            raise
+        run = partial(run, empty={name: inputs.readers[name].empty() for name in spec.rows})
+        results = run(whole)
     if check and (problem := dependence(spec, results, slices(query, whole, PIECES), run)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
     return results

@@ -328,7 +328,7 @@ def mistakes() -> tuple[type[Exception], ...]:
     """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
     polars, duckdb = sys.modules.get("polars"), sys.modules.get("duckdb")
     of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
-    return (KeyError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
+    return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
 
 
 def _with_ends(table: pa.Table, grid: Grid) -> pa.Table:

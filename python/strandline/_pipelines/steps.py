@@ -13,10 +13,10 @@ from strandline import errors
 from strandline._pipelines import topics
 from strandline._pipelines.checks import Trial
 from strandline._pipelines.idle import Idleness, fed_lanes
-from strandline._pipelines.inputs import KeptTable, Reader, by_partition, watermark_readers
+from strandline._pipelines.inputs import KeptTable, Reader, by_partition, search_all, watermark_readers
 from strandline._pipelines.lanes import NEVER
 from strandline._pipelines.merge import Merge
-from strandline._pipelines.query import NO_TOPIC
+from strandline._pipelines.query import NO_TOPIC, mistakes
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.starts import continued, first_ranges, fixed
 from strandline._pipelines.store import rejections
@@ -275,6 +275,8 @@ class Steps:
             if NO_TOPIC in (results := run(call)):
                 raise self.spec.needs_output()
         except BaseException as error:
+            if isinstance(error, mistakes()) and search_all(self.readers.values()):
+                return self._results(call, whereabouts)
             error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
         self.trial.check(call, results, run)
@@ -298,6 +300,10 @@ class Steps:
             except errors.KafkaError:
                 raise
             except Exception as error:  # a later record may have the column that is missing
+                if isinstance(error, mistakes()) and search_all(self.readers.values()):
+                    self.has_tried_query = False
+                    self._try_query()
+                    return
                 sentence = f"the query of pipeline {self.spec.name!r} cannot run on the columns that its inputs have"
                 warnings.warn(f"{sentence}, so its next call may fail: {error}", stacklevel=1)
 

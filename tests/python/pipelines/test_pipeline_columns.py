@@ -59,3 +59,19 @@ def test_an_output_takes_the_later_values_of_untyped_columns(cluster: sl.Cluster
         pipeline(cluster, renamed, inputs=INFERRED, key="user", value_format=value_format).run(until="end")
     last = cluster.topic("out").to_pyarrow(value="json" if value_format == "json" else "schema").to_pylist()[-1]
     assert (last["tags"], last["user"], last["remark"]) == (["a"], "a", "a")
+
+
+def discounts(events: pd.DataFrame) -> Any:
+    return events.loc[events.off.notna(), ["off"]]
+
+
+@pytest.mark.parametrize("query", ["SELECT off FROM events WHERE off > 0", discounts])
+@pytest.mark.parametrize("value", ["json", "schema"])
+def test_a_query_may_name_a_field_of_a_later_step(cluster: sl.Cluster, query: Any, value: str) -> None:
+    with cluster.producer() as producer:
+        for columns in ({"ts": range(1700)}, {"ts": [1700], "off": [3]}, {"ts": range(1701, 6000)}):
+            producer.send_table("in", pl.DataFrame(columns), value_format="json" if value == "json" else "avro")
+    made = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, batch_rows=1500)
+    assert len(made.preview(end=10)) == 0
+    made.run(until="end")
+    assert written(cluster, column="off") == [3]
