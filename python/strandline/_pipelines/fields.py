@@ -11,8 +11,10 @@ from strandline._frames import written
 from strandline._pipelines.specs import OF_RECORDS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
+# The names of the fields that lead to a value within objects and lists.
+Path = tuple[str, ...]
 _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
 
 
@@ -56,6 +58,35 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     if fixed is not None and not pa.types.is_null(fixed):
         return known
     return pa.float64() if {known, found} == {pa.int64(), pa.float64()} else pa.string()
+
+
+def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yield the arrays within objects and lists, each with the names of the fields that lead to it."""
+    if pa.types.is_struct(cells.type):
+        for name, part in zip(cells.type.names, cells.flatten(), strict=True):
+            yield from leaves(part, (*path, name))
+    elif pa.types.is_list(cells.type):
+        yield from leaves(cells.flatten(), path)
+    else:
+        yield path, cells
+
+
+def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
+    """Return the types within objects and lists, by their paths."""
+    return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
+
+
+def with_floats(fields: pa.Schema, chosen: Collection[Path]) -> pa.Schema:
+    """Return the fields with float64 at these paths."""
+
+    def changed(kind: pa.DataType, path: Path) -> pa.DataType:
+        if pa.types.is_struct(kind):
+            return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
+        if pa.types.is_list(kind):
+            return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
+        return pa.float64() if path in chosen else kind
+
+    return pa.schema(changed(pa.struct(fields), ()))
 
 
 def as_text(kind: pa.DataType) -> pa.DataType:

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from strandline import _reading, errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
-from strandline._pipelines.fields import column_names, concat, conformed, joined, paths
+from strandline._pipelines.fields import column_names, concat, conformed, joined, leaf_types, leaves, paths, with_floats
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline._pipelines.times import is_text
@@ -22,6 +22,7 @@ from strandline._pipelines.watermarks import Upstream, topic_of
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from strandline._pipelines.fields import Path
     from strandline._pipelines.specs import Spec
     from strandline._strandline import NativeScan
     from strandline.scan import Scan
@@ -32,6 +33,8 @@ Ranges = dict[int, tuple[int, int]]
 MAX_ADDED = 1000
 # So many records are all in the sample from which a scan infers its columns.
 _SAMPLE = 500
+# A float64 holds every integer up to this one.
+_EXACT = 2**53
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
@@ -65,8 +68,9 @@ def _saved(fields: pa.Schema | None) -> str | None:
 class Reader:
     """Reads one input.
 
-    The fields of JSON continue from step to step. Those that have a value in the first sample keep their types. Any
-    other field gets the type of its first value, and is widened as in a scan.
+    The fields of JSON continue from step to step. Those that have a value in the first sample keep their types, except
+    that a fraction makes integers float64. Any other field gets the type of its first value, and is widened as in a
+    scan.
     """
 
     def __init__(self, spec: Spec, name: str, client: Any, saved: dict[str, Any] | None = None) -> None:
@@ -95,6 +99,9 @@ class Reader:
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
         self._wanted = None if chosen is None else {main, *self._named}
         self._has_searched = self._is_full = False
+        # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
+        is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
+        self._takes_fractions = not is_strict
 
     def state(self) -> dict[str, Any]:
         """Return what stays the same after a restart."""
@@ -104,6 +111,7 @@ class Reader:
             "value": self.options["value"],
             "fields": _saved(self.fields),
             "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
+            "fractions": self._takes_fractions,
         }
 
     @property
@@ -161,14 +169,48 @@ class Reader:
                 self._with_known_fields(self._without_errors(_reading.schema(scan).empty_table()))
         return self.fields != known
 
-    def _widen(self, scan: NativeScan) -> None:
-        """Continue the fields with those of all records of a scan."""
+    def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
+        """Continue the fields with those of all records of a scan, which reads these offsets or the whole topic."""
         try:
-            self._continue_with(_inferred(scan.widened()))
+            found = _inferred(scan.widened())
+            self._take_fractions(found, ranges)
+            self._continue_with(found)
         except ValueError as error:
             if self.fields is None:
                 raise
             self._leave_out(str(error))
+
+    def _take_fractions(self, found: pa.Schema, ranges: Ranges | None) -> None:
+        """Change each field of integers to float64 if it has a fraction, unless that would round one of its integers.
+
+        The values are read, because `found` has text for a field with both a fraction and an undecodable value.
+        """
+        if self.fields is None or self._fixed is None or not self._takes_fractions:
+            return
+        wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
+        wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        chosen = set()
+        for path, cells in self._values(with_floats(self.fields, wider), ranges) if wider else ():
+            if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
+                chosen.add(path)
+        for path, cells in self._values(self.fields, None) if chosen else ():
+            if path in chosen and any(abs(it or 0) > _EXACT for it in pc.min_max(cells).as_py().values()):
+                chosen.remove(path)
+            if not chosen:
+                return
+        if chosen:
+            self.fields, self._fixed = with_floats(self.fields, chosen), with_floats(self._fixed, chosen)
+            LOG.info("pipeline %r has fractions in %s: %s", self.spec.name, self.name, sorted(map(".".join, chosen)))
+
+    def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
+        """Yield the values of fields at these offsets or in the whole topic, with null for those that do not fit."""
+        options = self.options | {"schema": fields, "errors": "null"}
+        scan = (
+            self.topic.scan(partitions=self.partitions, **options) if ranges is None else self._scan(ranges, **options)
+        )
+        for batch in map(pa.record_batch, scan._native.batches(False, whole=True)):
+            for name, column in zip(fields.names, column_names(fields.names), strict=True):
+                yield from leaves(batch[column], (name,))
 
     def _continue_with(self, found: pa.Schema) -> None:
         if not found.names:
@@ -243,7 +285,7 @@ class Reader:
         if not reader.outgrown:
             return conformed(pa.Table.from_batches(batches, _reading.schema(native)), scan.schema)
         del batches
-        self._widen(native)
+        self._widen(native, ranges)
         self._begin()
         return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
 

@@ -75,3 +75,23 @@ def test_a_query_may_name_a_field_of_a_later_step(cluster: sl.Cluster, query: An
     assert len(made.preview(end=10)) == 0
     made.run(until="end")
     assert written(cluster, column="off") == [3]
+
+
+@pytest.mark.parametrize("errors", ["raise", "reject"])
+def test_a_fraction_widens_a_column_of_integers(cluster: sl.Cluster, errors: str) -> None:
+    inputs = {"events": sl.rows("in", time="ts", errors=errors)}
+    made = pipeline(cluster, "SELECT n + items[1].n AS n FROM events", inputs=inputs)
+    put(cluster, {"ts": 0, "n": 5, "items": [{"n": 1}]})
+    made.run(until="latest")
+    put(cluster, {"ts": 1, "n": 7.5, "items": [{"n": 0.25}]}, *[{"ts": 2, "n": "junk"}] * (errors == "reject"))
+    made.run(until="latest")
+    made.run(until="end")
+    assert written(cluster, column="n") == [6, 7.75]
+
+
+def test_a_fraction_does_not_round_large_integers(cluster: sl.Cluster) -> None:
+    made = pipeline(cluster, "SELECT id FROM events", inputs={"events": sl.rows("in", time="ts", errors="reject")})
+    for ts, number in enumerate([2**60 + 1, 0.5, 2**60 + 3]):
+        put(cluster, {"ts": ts * 1000, "id": number})
+        made.run(until="end")
+    assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
