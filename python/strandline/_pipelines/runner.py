@@ -128,12 +128,15 @@ class Runner:
 
     def run(self) -> PipelineStatus:
         """Run until it is stopped, or has caught up. After a failure that may pass it continues from its state."""
-        has_started = False
+        # Only this first request may fail for good by a timeout, because the address may be wrong.
+        exists(self.client, self.spec.state_topic)
+        has_started, awaits_inputs = False, self.until is None
         with suppress(_Stopped):
-            if self.until is None:
-                self._await_inputs()
             while True:
                 try:
+                    if awaits_inputs:
+                        self._await_inputs()
+                        awaits_inputs = False
                     if self._known_runs is not None:
                         self.check_state_topic()
                         # A new producer would fence the process that has replaced this one.
@@ -150,9 +153,11 @@ class Runner:
                     raise failed.args[0] from failed.args[0].__cause__
                 except errors.KafkaError as error:
                     # The run that this one replaces may have fenced it, before it could see the new state.
-                    if not isinstance(error, OF_PRODUCER) and not (has_started and error.retriable):
+                    if not isinstance(error, OF_PRODUCER) and not error.retriable:
                         raise
                     if isinstance(error, errors.UnknownTopicOrPartitionError):
+                        if not has_started:
+                            raise
                         has_started = False
                     LOG.warning("pipeline %r tries to continue from its last step: %s", self.spec.name, error)
                     self.pause(RETRY)

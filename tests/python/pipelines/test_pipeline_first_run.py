@@ -11,7 +11,9 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._pipelines.runner import Runner
 from strandline._pipelines.sql import parsed
+from strandline._pipelines.store import Store
 from strandline.types import Acl
 from support.pipelines import TIMES, pipeline, run, send, written
 from support.waiting import until
@@ -228,3 +230,25 @@ def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster
         put(cluster, value, topic="known", key=key)
     send(cluster, [1, 2, 3])
     assert run(cluster, "SELECT ts FROM events JOIN known ON id = ts ORDER BY ts", inputs=inputs, window=None) == [2, 3]
+
+
+@pytest.mark.parametrize("before", ["_check_state_topic", "load"])
+def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.MonkeyPatch, before: str) -> None:
+    timeouts: dict[str, Any] = {"default_api_timeout_ms": 500, "request_timeout_ms": 500, "max_block_ms": 500}
+    with sl.Cluster(isolation="process") as cluster, sl.connect(cluster.bootstrap_servers, **timeouts) as client:
+        send(cluster, [1])
+        broker, original = cluster.brokers[0], getattr(Store, before)
+
+        def paused_once(store: Store) -> Any:
+            monkeypatch.setattr(Store, before, original)
+            broker.pause()
+            return original(store)
+
+        monkeypatch.setattr(Store, before, paused_once)
+        monkeypatch.setattr(Runner, "pause", lambda *_: broker.resume())
+        made = client.pipeline("p", "SELECT ts FROM events", inputs=INFERRED, output="out")
+        assert made.run(until="end").written == 1
+        broker.pause()
+        with pytest.raises(sl.errors.KafkaError):
+            made.run(until="end")
+        broker.resume()
