@@ -162,6 +162,8 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
         sentence = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
         advice = "; send rows in the order of their time, or raise lateness" if "late" in reasons else ""
+        if "late" in reasons:
+            advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
         warnings.warn(sentence + advice, stacklevel=4)
     run = partial(query, empty={name: table.slice(0, 0) for name, table in inputs.rows.items()}, tables=inputs.tables)
     whole = windows.whole()

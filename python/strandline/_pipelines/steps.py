@@ -14,7 +14,7 @@ from strandline._pipelines import topics
 from strandline._pipelines.checks import Trial
 from strandline._pipelines.idle import Idleness, fed_lanes
 from strandline._pipelines.inputs import KeptTable, Reader, by_partition, search_all, watermark_readers
-from strandline._pipelines.lanes import NEVER
+from strandline._pipelines.lanes import LATE, NEVER
 from strandline._pipelines.merge import Merge
 from strandline._pipelines.query import NO_TOPIC, mistakes
 from strandline._pipelines.specs import PipelineError
@@ -415,4 +415,7 @@ class Steps:
             at = pc.index(kinds, kind).as_py()
             name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
             sentence = f"rejects the record at offset {offset} of {topic}-{partition} ({reason})"
-            self.runner.log_once(f"{name} {kind}", f"{sentence}: it and any more are in {self.spec.rejected_topic}")
+            sentence += f": it and any more are in {self.spec.rejected_topic}"
+            if kind.startswith(LATE) and name in self.watermarks:
+                sentence += self.watermarks[name].upstream.cause_of_late_rows()
+            self.runner.log_once(f"{name} {kind}", sentence)

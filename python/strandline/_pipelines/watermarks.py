@@ -137,6 +137,15 @@ class Upstream:
         verdicts = [self.column in mark.columns for mark in self.writers.values() if mark.rows]
         return bool(verdicts) and all(verdicts)
 
+    def cause_of_late_rows(self) -> str:
+        """Return a clause for a message if a writer does not order its output by the time column, otherwise ""."""
+        names = sorted(name for name, mark in self.writers.items() if mark.rows and self.column not in mark.columns)
+        if not names:
+            return ""
+        cause = f"pipeline {names[0]!r} writes this input in the order of its own time, which is not {self.column!r}"
+        remedy = f"give the inputs of {names[0]!r} time= with the field that {self.column!r} comes from"
+        return f"; {cause} (by default it is the record's timestamp): {remedy}"
+
     @property
     def quiet(self) -> tuple[int, int] | None:
         """If no writer has rows to work on: their least watermark, and the least time of their wall clocks."""

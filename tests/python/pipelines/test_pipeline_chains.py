@@ -146,3 +146,16 @@ def test_sql_gets_each_column_that_it_can_read(query: str) -> None:
     database = duckdb.connect()
     database.register("events", events)
     assert found.to_pylist() == pa.table(database.sql(query)).to_pylist()
+
+
+def test_a_late_row_names_the_writer_that_has_another_time(
+    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.create_topic("in", partitions=2)
+    send(cluster, [0, 5000])
+    send(cluster, [1000, 6000], partition=1)
+    run(cluster, inputs={"events": "in"}, window=None)
+    with pytest.warns(UserWarning, match="give the inputs of 'p' time="):
+        second(cluster).preview()
+    assert second(cluster).run(until="end").rejected == 1
+    assert "give the inputs of 'p' time=" in caplog.text
