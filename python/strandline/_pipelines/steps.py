@@ -72,7 +72,7 @@ class Steps:
         self.has_tried_query = False
         self.committed_at = self.chores_at = runner.now()
         self.published_wall: int | None = None
-        topics.check_inputs(spec, runner.client)
+        topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
         self._open_outputs({topic: Mark(**it) for topic, it in (saved or {}).get("outputs", {}).items()})
         # A table that is missing fails the start; later it would count as an error that may pass.

@@ -43,15 +43,16 @@ def _retention(client: Any, topic: str) -> int | None:
     return retention if retention >= 0 else None
 
 
-def check_inputs(spec: Spec, client: Any) -> None:
-    """Refuse an input whose retention would delete the rows of open windows."""
+def check_inputs(spec: Spec, client: Any, until: str | None) -> None:
+    """Refuse an input whose retention would delete the rows of open windows. A run until "end" leaves none open."""
     for rows in spec.rows.values():
         # This fails if the topic is missing.
         _ = client.topic(rows.topic).partitions
         needed = (spec.window or 0) + spec.lateness + rows.before + rows.after
-        if (retention := _retention(client, rows.topic)) is not None and retention < needed:
+        if until != "end" and (retention := _retention(client, rows.topic)) is not None and retention < needed:
             sentence = f"retention.ms of topic {rows.topic} is {retention}, and a restart of pipeline"
-            raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: raise it")
+            advice = 'raise it, or use run(until="end") if the input is complete'
+            raise PipelineError(f"{sentence} {spec.name!r} reads the last {needed} ms again: {advice}")
 
 
 def check_tables(spec: Spec, client: Any) -> None:

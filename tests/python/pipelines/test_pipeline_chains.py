@@ -159,3 +159,12 @@ def test_a_late_row_names_the_writer_that_has_another_time(
         second(cluster).preview()
     assert second(cluster).run(until="end").rejected == 1
     assert "give the inputs of 'p' time=" in caplog.text
+
+
+def test_a_run_until_the_end_needs_no_retention_of_a_whole_window(cluster: sl.Cluster) -> None:
+    send(cluster, [1, 2])
+    pipeline(cluster, window="1d").run(until="end")
+    months = cluster.pipeline("q", "SELECT ts FROM out", inputs=sl.rows("out", time="ts"), window="1mo", output="end")
+    with pytest.raises(sl.PipelineError, match='raise it, or use run\\(until="end"'):
+        months.run(until="latest")
+    assert months.run(until="end").written == 2
