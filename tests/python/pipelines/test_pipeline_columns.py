@@ -95,3 +95,13 @@ def test_a_fraction_does_not_round_large_integers(cluster: sl.Cluster) -> None:
         put(cluster, {"ts": ts * 1000, "id": number})
         made.run(until="end")
     assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
+
+
+def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("in", {"ts": "2024-03-01T00:00:00Z"}, headers=[("a", b"1")])
+    plain, windowed = (pipeline(cluster, "FROM events", inputs=INFERRED, window=it).preview() for it in (None, "1s"))
+    assert (plain["ts"].dtype, windowed["ts"].dtype) == (pl.String, pl.Datetime("us", "UTC"))
+    assert "headers" not in plain.columns
+    named = {"events": sl.rows("in", columns=["headers"])}
+    assert pipeline(cluster, "SELECT len(headers) FROM events", inputs=named, window=None).preview().item() == 1
