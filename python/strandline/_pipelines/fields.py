@@ -11,8 +11,10 @@ from strandline._frames import written
 from strandline._pipelines.specs import OF_RECORDS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
+# The names of the fields that lead to a value within objects and lists.
+Path = tuple[str, ...]
 _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
 
 
@@ -58,12 +60,43 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     return pa.float64() if {known, found} == {pa.int64(), pa.float64()} else pa.string()
 
 
+def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yield the arrays within objects and lists, each with the names of the fields that lead to it."""
+    if pa.types.is_struct(cells.type):
+        for name, part in zip(cells.type.names, cells.flatten(), strict=True):
+            yield from leaves(part, (*path, name))
+    elif pa.types.is_list(cells.type):
+        yield from leaves(cells.flatten(), path)
+    else:
+        yield path, cells
+
+
+def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
+    """Return the types within objects and lists, by their paths."""
+    return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
+
+
+def with_floats(fields: pa.Schema, chosen: Collection[Path]) -> pa.Schema:
+    """Return the fields with float64 at these paths."""
+
+    def changed(kind: pa.DataType, path: Path) -> pa.DataType:
+        if pa.types.is_struct(kind):
+            return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
+        if pa.types.is_list(kind):
+            return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
+        return pa.float64() if path in chosen else kind
+
+    return pa.schema(changed(pa.struct(fields), ()))
+
+
 def as_text(kind: pa.DataType) -> pa.DataType:
     """Return a type with text for each part that has had no value, as a scan shows it."""
     if pa.types.is_struct(kind):
         return pa.struct([it.with_type(as_text(it.type)) for it in kind])
     if pa.types.is_list(kind):
         return pa.list_(kind.value_field.with_type(as_text(kind.value_type)))
+    if pa.types.is_large_list(kind):
+        return pa.large_list(kind.value_field.with_type(as_text(kind.value_type)))
     return pa.string() if pa.types.is_null(kind) else kind
 
 
@@ -85,11 +118,11 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
         own = dict(zip(cells.type.names, cells.flatten(), strict=True))
         parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
-    if pa.types.is_list(kind):
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         # Arrow cannot combine a mask with the offsets of a slice.
         cells = pa.concat_arrays([cells])
         items = _converted(cells.values, kind.value_type)
-        return pa.ListArray.from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+        return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
     if pa.types.is_nested(cells.type) or "binary" in str(cells.type):
         return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
     return cells.cast(kind)

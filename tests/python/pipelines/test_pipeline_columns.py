@@ -1,0 +1,107 @@
+"""The columns of an input whose fields are rare, have had no value, or change their type."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pandas as pd
+import polars as pl
+import pytest
+
+import strandline as sl
+from support.pipelines import pipeline, written
+
+INFERRED = {"events": sl.rows("in", time="ts")}
+
+
+@pytest.fixture
+def cluster() -> Iterator[sl.Cluster]:
+    with sl.Cluster(schema_registry=True) as cluster:
+        yield cluster
+
+
+def put(cluster: sl.Cluster, *rows: Any) -> None:
+    with cluster.producer() as producer:
+        for row in rows:
+            producer.send("in", row)
+
+
+def summed(events: pd.DataFrame) -> Any:
+    return events.groupby("window_start").tip.sum()
+
+
+def filled(events: pl.DataFrame) -> Any:
+    return events.select(pl.col("tip").fill_null(0))
+
+
+def filled_beside_text(events: pl.DataFrame) -> Any:
+    return events.select(pl.col("tip").fill_null(0), pl.col("note").str.to_uppercase())
+
+
+def added_beside_text(events: pl.DataFrame) -> Any:
+    return events.select((pl.col("tip") + 0).fill_null(0), pl.col("note").str.to_uppercase())
+
+
+@pytest.mark.parametrize("query", [summed, filled, filled_beside_text, added_beside_text])
+def test_a_field_without_values_is_text_only_if_the_query_needs_that(cluster: sl.Cluster, query: Any) -> None:
+    for row in ({"ts": 0, "tip": None, "note": None}, {"ts": 1000, "tip": 4, "note": "a"}):
+        put(cluster, row)
+        pipeline(cluster, query, inputs=INFERRED).run(until="end")
+    assert written(cluster, column="tip") == [0, 4]
+
+
+@pytest.mark.parametrize("value_format", ["json", "avro", "protobuf", "json-schema"])
+def test_an_output_takes_the_later_values_of_untyped_columns(cluster: sl.Cluster, value_format: str) -> None:
+    def renamed(events: pl.DataFrame) -> Any:
+        return events.select("ts", "tags", "user", remark="note")
+
+    for ts, text in [(0, None), (1000, "a")]:
+        put(cluster, {"ts": ts, "note": text, "user": text, "tags": [text] if text else []})
+        pipeline(cluster, renamed, inputs=INFERRED, key="user", value_format=value_format).run(until="end")
+    last = cluster.topic("out").to_pyarrow(value="json" if value_format == "json" else "schema").to_pylist()[-1]
+    assert (last["tags"], last["user"], last["remark"]) == (["a"], "a", "a")
+
+
+def discounts(events: pd.DataFrame) -> Any:
+    return events.loc[events.off.notna(), ["off"]]
+
+
+@pytest.mark.parametrize("query", ["SELECT off FROM events WHERE off > 0", discounts])
+@pytest.mark.parametrize("value", ["json", "schema"])
+def test_a_query_may_name_a_field_of_a_later_step(cluster: sl.Cluster, query: Any, value: str) -> None:
+    with cluster.producer() as producer:
+        for columns in ({"ts": range(1700)}, {"ts": [1700], "off": [3]}, {"ts": range(1701, 6000)}):
+            producer.send_table("in", pl.DataFrame(columns), value_format="json" if value == "json" else "avro")
+    made = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, batch_rows=1500)
+    assert len(made.preview(end=10)) == 0
+    made.run(until="end")
+    assert written(cluster, column="off") == [3]
+
+
+@pytest.mark.parametrize("errors", ["raise", "reject"])
+def test_a_fraction_widens_a_column_of_integers(cluster: sl.Cluster, errors: str) -> None:
+    inputs = {"events": sl.rows("in", time="ts", errors=errors)}
+    made = pipeline(cluster, "SELECT n + items[1].n AS n FROM events", inputs=inputs)
+    put(cluster, {"ts": 0, "n": 5, "items": [{"n": 1}]})
+    made.run(until="latest")
+    put(cluster, {"ts": 1, "n": 7.5, "items": [{"n": 0.25}]}, *[{"ts": 2, "n": "junk"}] * (errors == "reject"))
+    made.run(until="latest")
+    made.run(until="end")
+    assert written(cluster, column="n") == [6, 7.75]
+
+
+def test_a_fraction_does_not_round_large_integers(cluster: sl.Cluster) -> None:
+    made = pipeline(cluster, "SELECT id FROM events", inputs={"events": sl.rows("in", time="ts", errors="reject")})
+    for ts, number in enumerate([2**60 + 1, 0.5, 2**60 + 3]):
+        put(cluster, {"ts": ts * 1000, "id": number})
+        made.run(until="end")
+    assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
+
+
+def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("in", {"ts": "2024-03-01T00:00:00Z"}, headers=[("a", b"1")])
+    plain, windowed = (pipeline(cluster, "FROM events", inputs=INFERRED, window=it).preview() for it in (None, "1s"))
+    assert (plain["ts"].dtype, windowed["ts"].dtype) == (pl.String, pl.Datetime("us", "UTC"))
+    assert "headers" not in plain.columns
+    named = {"events": sl.rows("in", columns=["headers"])}
+    assert pipeline(cluster, "SELECT len(headers) FROM events", inputs=named, window=None).preview().item() == 1
