@@ -74,8 +74,9 @@ def is_orderly_call() -> bool:
     if sys.exc_info()[1] is not None:
         return False
     is_main = threading.current_thread() is threading.main_thread()
-    if is_main and not threading.main_thread().is_alive():
-        # This is a hook of `atexit`.
+    uncaught = getattr(sys, "last_traceback", None)
+    if is_main and (not threading.main_thread().is_alive() or (uncaught and uncaught.tb_frame is _program)):
+        # This is a hook of `atexit`, or `sys.excepthook`.
         return has_program_returned()
     frame = sys._getframe() if is_main else None
     while frame is not None:
@@ -104,10 +105,10 @@ class Polled(list[Any]):
     _loops: list[Iterator[Any]]
 
     def __iter__(self) -> Iterator[Any]:
-        """Begin a loop. Of the earlier ones, only the furthest is kept."""
+        """Begin a loop. Only the last one counts, because an earlier one may only have logged the messages."""
         loop = super().__iter__()
         if (loops := getattr(self, "_loops", None)) is not None:
-            loops[:] = [*sorted(loops, key=operator.length_hint)[:1], loop]
+            loops[:] = [loop]
         return loop
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -116,8 +117,8 @@ class Polled(list[Any]):
 
 
 def has_stopped_early(loops: list[Iterator[Any]]) -> bool:
-    """Return whether there were loops over a poll, and none of them has come to its last message."""
-    return bool(loops) and all(map(operator.length_hint, loops))
+    """Return whether the last loop over a poll has not come to its last message."""
+    return any(map(operator.length_hint, loops))
 
 
 class TaskEnd:

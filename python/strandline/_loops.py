@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # Add a version only after the tests of loops have passed on it, because each has other instructions.
-IS_TESTED = sys.implementation.name == "cpython" and sys.version_info < (3, 15)
+IS_TESTED = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
 # `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
 _GENERATORS = 0x20 | 0x200
 _YIELDS = frozenset({"YIELD_VALUE", "YIELD_FROM", "RESUME", "CLEANUP_THROW"})
@@ -102,7 +102,7 @@ def _has_finished(caller: _Caller, frame: FrameType, job: Job) -> bool:
         if now == asked or steps[asked].argval in ends:
             # A wrapper has ended the loop: `islice` at the turn after the job, `takewhile` before the body has got it.
             return not caller.is_hidden and _has_variable(frame, job) and not _is_collecting()
-    elif not any(step.opname == "GET_ANEXT" for step in steps[asked - 2 : asked]):
+    elif not any(step.opname == "GET_ANEXT" for step in steps[max(asked - 3, 0) : asked]):
         return False
     # The result of a call, or a `with` around the loop, may be the last owner of a traceback.
     if steps[now].opname not in ("POP_TOP", "POP_ITER") or steps[now - 1].opname.startswith(("CALL", "YIELD_FROM")):

@@ -90,6 +90,8 @@ def read() -> None:
     kept.append(reader)
     if END.startswith("atexit"):
         atexit.register(reader.close)
+    elif END == "excepthook":
+        sys.excepthook = lambda *_: reader.close()
     block = client if "client" in END else reader if "block" in END or END.startswith("idle") else None
     try:
         with contextlib.suppress(sl.errors.ClosedError), block or contextlib.nullcontext():

@@ -29,6 +29,7 @@ READERS = [
     *[("consumer", end, 3) for end in IN_WORK + SIGNALS],
     ("consumer", "atexit", 10),
     ("consumer", "atexit exception", 3),
+    ("consumer", "excepthook", 3),
     *[("poll", end, 10) for end in ["close", "exit", "idle handler closes"]],
     *[("poll", end, 2) for end in ["exception", "block exception", "handler closes"]],
     *[("async consumer", end, 10) for end in ["close", "block", "client block"]],
@@ -146,6 +147,7 @@ def test_a_poll_is_finished_only_if_its_loop_has_come_to_its_end(
     with cluster.consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
         messages = consumer.poll(4, timeout=None)
         assert pickle.loads(pickle.dumps(messages))[last].offset == last
+        assert sum(message.offset for message in messages) == 6
         assert next(message for message in messages if message.offset == last)
     assert committed(cluster, ten) == expected
 
