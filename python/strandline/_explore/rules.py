@@ -81,7 +81,6 @@ def learned(rules: Rules, courses: Sequence[Course], steady: frozenset[tuple[str
     groups = set.intersection(*({known.group_id for known in course.inputs} for course in courses))
     return replace(
         rules,
-        seeded=frozenset(),
         is_first=False,
         # A pause of the first run may be the interval of a timer that the other runs have shortened.
         quiet=_QUIET + 1.25 * min((course.longest_pause for course in courses[1:]), default=0.0),

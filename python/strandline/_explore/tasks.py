@@ -55,13 +55,20 @@ def prepare() -> None:
         uvloop.Loop.create_task = lambda self, coro, **options: create(self, _Stallable(coro), **options)
 
 
-def awaiting(frame: FrameType) -> asyncio.Task[Any] | None:
-    """Return the current task if the frame's line has an `await`, `async for` or `async with`."""
+def offsets_of(frame: FrameType, *names: str) -> list[int]:
+    """Return where the frame's line has one of these instructions."""
     starts = dict(dis.findlinestarts(frame.f_code))
-    line, awaits = None, False
+    line, found = None, []
     for instruction in dis.get_instructions(frame.f_code):
         line = starts.get(instruction.offset, line)
-        awaits |= line == frame.f_lineno and instruction.opname in ("GET_AWAITABLE", "GET_ANEXT")
+        if line == frame.f_lineno and instruction.opname in names:
+            found.append(instruction.offset)
+    return found
+
+
+def awaiting(frame: FrameType) -> asyncio.Task[Any] | None:
+    """Return the current task if the frame's line has an `await`, `async for` or `async with`."""
+    awaits = offsets_of(frame, "GET_AWAITABLE", "GET_ANEXT")
     try:
         return asyncio.current_task() if awaits else None
     except RuntimeError:

@@ -160,6 +160,10 @@ class Tracer:
                 self._apply(fault, frame)
 
     def _apply(self, fault: Fault, frame: FrameType) -> None:
+        entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+        if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
+            # The line of a `with` runs again at the block's end. No real error skips `__exit__` there.
+            return
         task = tasks.awaiting(frame) if fault.kind == "stall" else None
         self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:

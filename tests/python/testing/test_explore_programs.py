@@ -195,7 +195,6 @@ def test_a_late_input_is_awaited_with_done() -> None:
     assert (report.results[0].verdict, report.warnings) == ("clean", [])
 
 
-@pytest.mark.long
 def test_a_doubtful_pass_warns(kafka_explore) -> None:
     options = {"seed": with_refunds, "outcome": lambda run: set(shop.saved(run)), "expect": "at_most_once"}
     with pytest.warns(UserWarning, match="may have missed a mistake") as caught:
@@ -365,3 +364,20 @@ def test_a_replay_compares_only_an_order_that_the_input_gives(
         for number, partition in enumerate(partitions):
             producer.send("orders", str(number), key=key if number < 2 else "bob", partition=partition).result()
         assert len(replay(cluster, *(partial(by_customer, order=order) for order in ([0, 1], [1, 0])))) == differences
+
+
+def saves_under_a_lock(run: Run) -> None:
+    consumer, lock = subscribed(run, {"enable.auto.commit": False}), threading.Lock()
+    while not run.stopping:
+        if message := consumer.poll(0.05):
+            with lock:  # is entered and left
+                shop.save(run, message.value())
+            consumer.commit(message, asynchronous=False)
+    consumer.close()
+
+
+def test_an_exception_never_skips_the_end_of_a_with_block() -> None:
+    entered = at("raise", "is entered and left")
+    assert explore(saves_under_a_lock, schedule=entered, **OPTIONS).results[0].verdict == "clean"
+    with pytest.raises(ExplorationError, match="does not reach"):
+        explore(saves_under_a_lock, schedule=entered.replace("#1", "#2"), **OPTIONS)
