@@ -38,7 +38,8 @@ class Watch:
 
 def _names(value: Any) -> list[str]:
     """Return the partition and the offset of each record in the result of a poll."""
-    if isinstance(value, Mapping | list):
+    # A stream returns a plain tuple, and a record of kafka-python is a named one.
+    if isinstance(value, Mapping | list) or type(value) is tuple:
         return [name for item in (value.values() if isinstance(value, Mapping) else value) for name in _names(item)]
     parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
     topic, partition, offset, error = (part() if callable(part) else part for part in parts)

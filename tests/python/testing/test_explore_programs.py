@@ -381,3 +381,14 @@ def test_an_exception_never_skips_the_end_of_a_with_block() -> None:
     assert explore(saves_under_a_lock, schedule=entered, **OPTIONS).results[0].verdict == "clean"
     with pytest.raises(ExplorationError, match="does not reach"):
         explore(saves_under_a_lock, schedule=entered.replace("#1", "#2"), **OPTIONS)
+
+
+def streams(run: Run) -> None:
+    with sl.connect(run.bootstrap_servers) as client, client.topic("orders").stream("earliest") as stream:
+        for order in next(stream)["value"].to_pylist():
+            shop.save(run, order)  # has a batch
+
+
+def test_the_batch_of_a_stream_counts_as_a_record() -> None:
+    [result] = explore(streams, schedule=at("kill", "has a batch").replace("#", "@"), **OPTIONS).results
+    assert result.story[0] == "poll returns a batch of 3 rows", result
