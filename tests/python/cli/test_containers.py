@@ -72,7 +72,10 @@ def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator
             stack.callback(process.kill)
         for node, process in enumerate(processes, 1):
             assert process.stdout
-            assert b"is ready" in process.stdout.readline(), (folder / f"log-{node}").read_text()
+            ready = process.stdout.readline().decode()
+            assert "is ready" in ready, (folder / f"log-{node}").read_text()
+            advertised = local(node, nodes[node - 1].get("KAFKA_ADVERTISED_LISTENERS", ""))
+            assert set(re.findall(r"//([^,]+)", advertised)) <= set(ready.split()[-1].split(","))
         with sl.connect(f"127.0.0.1:{ports['1', '2']}", **login) as client:
             yield client
 

@@ -297,6 +297,13 @@ def test_a_folder_may_have_a_colon() -> None:
         assert Path(folder).is_dir()
 
 
+def test_creating_a_topic_returns_when_its_leader_serves_it() -> None:
+    with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
+        fault = cluster.brokers[0].fail_requests("ListOffsets", "NOT_LEADER_OR_FOLLOWER", times=2)
+        client.create_topic("orders")
+        assert fault.remaining == 0
+
+
 def test_set_up_can_run_twice() -> None:
     with sl.Cluster() as cluster:
         admin = cluster.admin()
