@@ -13,7 +13,7 @@ from html import escape
 from threading import Thread
 from typing import TYPE_CHECKING, Literal, TypeVar
 
-from strandline import _preview
+from strandline._scans import preview
 from strandline.errors import KafkaError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -157,17 +157,17 @@ def topic(topic: Topic, admin: Admin) -> str:
     return partitions + _records(lambda: _first_records(topic)) if any(row[3] for row in rows) else partitions
 
 
-def _first_records(topic: Topic) -> _preview.Cells:
+def _first_records(topic: Topic) -> preview.Cells:
     """Read the first records of a topic, with a column for each field if they are JSON objects."""
     scan = topic.scan()._native
-    if _preview.has_objects(scan, _FIRST):
+    if preview.has_objects(scan, _FIRST):
         # Other text begins with a brace too; it is shown as bytes.
         with suppress(ValueError):
-            return _preview.cells(topic.scan(value="json", limit=_FIRST)._native, _FIRST)
-    return _preview.cells(scan, _FIRST)
+            return preview.cells(topic.scan(value="json", limit=_FIRST)._native, _FIRST)
+    return preview.cells(scan, _FIRST)
 
 
-def _records(read: Callable[[], _preview.Cells]) -> str:
+def _records(read: Callable[[], preview.Cells]) -> str:
     """Show rows below the types of their columns, or why they cannot be read."""
     try:
         heads, rows = in_time(read)
@@ -264,7 +264,7 @@ def scan(sentence: str, scan: NativeScan) -> str:
 
 def records(scan: NativeScan, rows: int) -> str:
     """Show the first rows of a scan."""
-    return _records(lambda: _preview.cells(scan, rows))
+    return _records(lambda: preview.cells(scan, rows))
 
 
 def group(group: GroupDescription) -> str:

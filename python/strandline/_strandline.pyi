@@ -33,7 +33,7 @@ from strandline._arguments import (
     Topics,
 )
 from strandline._pipelines.specs import Rows, Table
-from strandline._pool import Worked
+from strandline._workers.pool import Worked
 from strandline.differences import Differences
 from strandline.group import Group
 from strandline.metrics import Metrics

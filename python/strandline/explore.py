@@ -25,8 +25,8 @@ from strandline._explore.rules import Rules, early_ends
 from strandline._explore.run import Run
 from strandline._explore.schedule import AT_LINES, KINDS, parse
 from strandline._explore.trial import Trial
-from strandline._seeds import fill
 from strandline._strandline import Cluster
+from strandline._testing.seeds import fill
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from strandline._jobs import JobRunner
-    from strandline._pool import Worked
     from strandline._strandline import Job, NativeQueue
+    from strandline._workers.jobs import JobRunner
+    from strandline._workers.pool import Worked
     from strandline.scan import Progress
 
 __all__ = ["AsyncQueue", "Queue"]
@@ -81,8 +81,8 @@ class _Base:
     def _begin(self, handler: Callable[[Job], object], *numbers: Any, is_async: bool) -> JobRunner:
         """Return the runner for a call of `run`, with the numbers of workers and retries and the backoff."""
         # Workers need modules that take longer to import than the rest of the package.
-        from strandline._jobs import JobRunner
-        from strandline._pool import Rules
+        from strandline._workers.jobs import JobRunner
+        from strandline._workers.pool import Rules
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
             sentence = f"run is running on {self!r} already: give that call more workers, or create another queue"

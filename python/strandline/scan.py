@@ -19,9 +19,10 @@ import warnings
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from strandline import _advice, _ends, _preview, _reading
+from strandline import _advice
 from strandline._optional import needs
 from strandline._progress import Progress
+from strandline._scans import ends, preview, reading
 from strandline.errors import KafkaError
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ class Scan:
     @property
     def schema(self) -> pyarrow.Schema:
         """The schema of `to_pyarrow`, as a `pyarrow.Schema`."""
-        return _reading.schema(self._native)
+        return reading.schema(self._native)
 
     def _repr_html_(self) -> str:
         from strandline import _html
@@ -154,7 +155,7 @@ class Scan:
         progress : bool or callable, default False
             As in `to_batches`.
         """
-        return _reading.table(self._native, False, progress)
+        return reading.table(self._native, False, progress)
 
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
         """Read the scan as pyarrow batches; only a few of them are in memory at a time.
@@ -184,7 +185,7 @@ class Scan:
         9 of 9
         """
         module = needs("pyarrow", "Scan.to_batches")
-        return (module.record_batch(batch) for batch in _reading.batches(self._native, False, progress))
+        return (module.record_batch(batch) for batch in reading.batches(self._native, False, progress))
 
     def to_pandas(self, *, progress: Progress = False, **options: Any) -> pandas.DataFrame:
         """Read the whole scan into a `pandas.DataFrame`.
@@ -198,9 +199,9 @@ class Scan:
         """
         needs("pandas", "Scan.to_pandas")
         needs("pyarrow", "Scan.to_pandas")
-        from strandline._pandas import to_frame
+        from strandline._scans.for_pandas import to_frame
 
-        return to_frame(_reading.table(self._native, True, progress), **options)
+        return to_frame(reading.table(self._native, True, progress), **options)
 
     def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
         """Read the whole scan into a `polars.DataFrame`.
@@ -211,7 +212,7 @@ class Scan:
             As in `to_batches`.
         """
         needs("polars", "Scan.to_polars")
-        from strandline._polars import to_polars
+        from strandline._scans.for_polars import to_polars
 
         return to_polars(self._native, progress)
 
@@ -228,9 +229,9 @@ class Scan:
         ['7', '8']
         """
         needs("polars", "Scan.scan_polars")
-        from strandline._polars import scan_polars
+        from strandline._scans.for_polars import scan_polars
 
-        return scan_polars(_reading.for_queries(self._native))
+        return scan_polars(reading.for_queries(self._native))
 
     def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None) -> duckdb.DuckDBPyRelation:
         """Return a DuckDB relation that reads only what its queries need.
@@ -298,9 +299,9 @@ class Scan:
     def dataset(self) -> pyarrow.dataset.Dataset:
         """Return a `pyarrow.dataset.Dataset` with exact filters that pushes down columns, offsets and partitions."""
         needs("pyarrow.dataset", "Scan.dataset")
-        from strandline._dataset import ScanDataset
+        from strandline._scans.dataset import ScanDataset
 
-        return ScanDataset(_reading.for_queries(self._native))
+        return ScanDataset(reading.for_queries(self._native))
 
     def count(self) -> int:
         """Count the records from the headers of their batches, without decoding them.
@@ -324,7 +325,7 @@ class Scan:
             The options of `pyarrow.parquet.ParquetWriter`.
         """
         needs("pyarrow.parquet", "Scan.write_parquet")
-        from strandline._parquet import write
+        from strandline._scans.parquet import write
 
         return write(self._native, where, progress, options)
 
@@ -379,7 +380,7 @@ class Scan:
         0       0
         1       1
         """
-        return Preview(self._native.limit(_ends.counted(rows)))
+        return Preview(self._native.limit(ends.counted(rows)))
 
     def tail(self, rows: SupportsIndex = 5) -> Preview:
         """Return a scan of the last rows, which shows them as `head` does.
@@ -391,7 +392,7 @@ class Scan:
         rows : int, default 5
             The largest number of rows.
         """
-        return Preview(_ends.last(self._native, _ends.counted(rows)))
+        return Preview(ends.last(self._native, ends.counted(rows)))
 
     def commit(self) -> None:
         """Commit `positions` for the group of `start=committed(group_id)`, so that its next scan has only new records.
@@ -451,7 +452,7 @@ class Scan:
         rows : int
             The largest number of rows.
         """
-        return Scan(self._native.limit(_ends.counted(rows)))
+        return Scan(self._native.limit(ends.counted(rows)))
 
     def within(self, ranges: Mapping[int, Sequence[int]] | Mapping[str, Sequence[int]]) -> Scan:
         """Return the same scan with only these offsets.
@@ -462,7 +463,7 @@ class Scan:
             For each partition the first offset, and the one after the last; also `ranges` after a trip through JSON.
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
-        return Scan(_ends.pinned(self._native).within(offsets))
+        return Scan(ends.pinned(self._native).within(offsets))
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:
         """Return the same scan without the records before a time.
@@ -472,7 +473,7 @@ class Scan:
         timestamp : int, datetime, date or str
             As in `Producer.send`: an integer is milliseconds since 1970.
         """
-        return Scan(_ends.pinned(self._native).since(timestamp))
+        return Scan(ends.pinned(self._native).since(timestamp))
 
     def splits(self, count: int) -> list[Scan]:
         """Split the scan into scans with about the same number of offsets.
@@ -510,7 +511,7 @@ class Scan:
         """
         # Wrong arguments are refused before all records are read.
         self._native.splits(count)
-        return [Scan(part) for part in _reading.fixed(self._native).splits(count)]
+        return [Scan(part) for part in reading.fixed(self._native).splits(count)]
 
     def __reduce__(self) -> tuple[Callable[[dict[str, Any]], Scan], tuple[dict[str, Any]]]:
         """Pickle the scan: see `splits`."""
@@ -550,7 +551,7 @@ class Preview(Scan):
     def __repr__(self) -> str:
         """Show the rows below the names and the types of their columns."""
         try:
-            return _preview.cells(self._native, _SHOWN).text()
+            return preview.cells(self._native, _SHOWN).text()
         except (KafkaError, ImportError, ValueError) as error:
             return f"{super().__repr__()}: {error}"
 

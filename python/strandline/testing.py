@@ -29,9 +29,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._arguments import Duration, convert
-from strandline._seeds import fill
 from strandline._strandline import Cluster, Message, Topic
 from strandline._system import locked
+from strandline._testing.seeds import fill
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
 
 if TYPE_CHECKING:

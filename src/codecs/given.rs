@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field, FieldRef};
 use strandline_columns::types::{flat, item_of, joined, with_children};
 
-/// The key in the metadata of a column that says what its cells were. `python/strandline/_frames.py` sets it.
+/// The key in the metadata of a column that says what its cells were. `python/strandline/_sending/frames.py` sets it.
 const CELLS: &str = "strandline.cells";
 /// The key in the metadata of a column that has only nulls so far.
 const EMPTY: &str = "strandline.empty";

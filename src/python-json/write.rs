@@ -1,4 +1,4 @@
-//! Writes Python's objects as JSON. `plain` in `python/strandline/_objects.py` reduces other types to those that are known here.
+//! Writes Python's objects as JSON. `plain` in `python/strandline/_sending/objects.py` reduces other types to those that are known here.
 
 use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::intern;
@@ -122,7 +122,7 @@ impl Writer {
             };
             time::restyled(&text, style, &mut self.out);
         } else {
-            let plain = PLAIN.import(py, "strandline._objects", "plain")?.call1((value, style == Style::Python))?;
+            let plain = PLAIN.import(py, "strandline._sending.objects", "plain")?.call1((value, style == Style::Python))?;
             let (form, plain): (Bound<'_, PyString>, Bound<'_, PyAny>) = plain.extract()?;
             match form.to_str()? {
                 "json" => self.out.extend_from_slice(plain.cast::<PyString>()?.to_str()?.as_bytes()),

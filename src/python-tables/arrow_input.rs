@@ -24,7 +24,7 @@ use crate::null_columns;
 use crate::table_spec::{Batches, TableSpec};
 
 /// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
-/// `python/strandline/_frames.py`, because their own export changes some columns.
+/// `python/strandline/_sending/frames.py`, because their own export changes some columns.
 ///
 /// # Errors
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
@@ -38,7 +38,7 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     if let Placed::Column(name) = &options.partition {
         whole.push(name);
     }
-    let frames = data.py().import("strandline._frames")?;
+    let frames = data.py().import("strandline._sending.frames")?;
     let (keys, values) = (names(&options.key), names(&options.value));
     let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
     let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);

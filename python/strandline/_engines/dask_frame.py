@@ -17,8 +17,8 @@ import pandas as pd
 import pyarrow as pa
 from dask.dataframe.dispatch import from_pyarrow_table_dispatch, to_pyarrow_table_dispatch
 
-from strandline._arrays import replaced, without_views
-from strandline._pandas import to_frame
+from strandline._scans.arrays import replaced, without_views
+from strandline._scans.for_pandas import to_frame
 
 if TYPE_CHECKING:
     from strandline.scan import Scan

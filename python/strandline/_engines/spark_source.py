@@ -16,7 +16,7 @@ from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStrea
 from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 
 import strandline as sl
-from strandline import _reading
+from strandline._scans import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -139,7 +139,7 @@ class TopicDataSource(DataSource):  # type: ignore[misc]
     def schema(self) -> Any:
         """Return columns that fit all present records of the topic."""
         scan = _Request(self.options).scan("earliest", "latest")
-        return from_arrow_schema(_reading.schema(_reading.fixed(scan._native)))
+        return from_arrow_schema(reading.schema(reading.fixed(scan._native)))
 
     def reader(self, schema: Any) -> Any:
         """Return the reader of `spark.read`."""

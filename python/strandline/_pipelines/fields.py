@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from strandline._frames import written
 from strandline._pipelines.specs import OF_RECORDS
+from strandline._sending.frames import written
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator

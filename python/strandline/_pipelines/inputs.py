@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline import _reading, errors
+from strandline import errors
 from strandline._pipelines.columns import KEY, TOMBSTONE, shaped
 from strandline._pipelines.fields import column_names, concat, conformed, joined, leaf_types, leaves, paths, with_floats
 from strandline._pipelines.lanes import ERROR, OFFSET, PARTITION, STAMP, count_before
 from strandline._pipelines.specs import OF_RECORDS, PipelineError, Rows, Table, source_of
 from strandline._pipelines.times import is_text
 from strandline._pipelines.watermarks import Upstream, topic_of
+from strandline._scans import reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -166,7 +167,7 @@ class Reader:
         elif self._has_fields and self.options["value"] != "json":
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
-                self._with_known_fields(self._without_errors(_reading.schema(scan).empty_table()))
+                self._with_known_fields(self._without_errors(reading.schema(scan).empty_table()))
         return self.fields != known
 
     def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
@@ -283,7 +284,7 @@ class Reader:
         reader = native.batches(False, whole=True)
         batches = [pa.record_batch(batch) for batch in reader]
         if not reader.outgrown:
-            return conformed(pa.Table.from_batches(batches, _reading.schema(native)), scan.schema)
+            return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
         del batches
         self._widen(native, ranges)
         self._begin()

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._frames import exported
 from strandline._optional import needs
 from strandline._pipelines.duck import for_sql, of_relation
 from strandline._pipelines.fields import as_text, concat, conformed
 from strandline._pipelines.lanes import OWN, TIME, floor, visible
 from strandline._pipelines.specs import PipelineError
 from strandline._pipelines.times import millis_of
+from strandline._sending.frames import exported
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -41,10 +41,10 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         return table
     if kind == "pandas":
         needs("pandas", "a pipeline on pandas frames")
-        from strandline import _pandas
+        from strandline._scans import for_pandas
 
         # Otherwise one null would change the type of a column, in some calls only.
-        return _pandas.to_frame(table, types_mapper=_pandas.stable_type)
+        return for_pandas.to_frame(table, types_mapper=for_pandas.stable_type)
     for at, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             table = table.set_column(at, field.name, _durations(field.name, table[at].to_pylist()))

@@ -404,7 +404,7 @@ fn busy() -> ClientError {
 
 /// A call of `process`. While it runs, the consumer commits only what the processor reports as done.
 pub(crate) struct Processing {
-    /// The `Processor` of `_process.py`.
+    /// The `Processor` of `_workers/process.py`.
     pub(crate) processor: Py<PyAny>,
     /// The interval in which the consumer commits by itself afterwards.
     pub(crate) auto_commit: Option<Duration>,

@@ -8,7 +8,7 @@
 //! | `buffer` | the messages that Python has yet to take, and those in work |
 //! | `reading`, `seeks`, `closing` | polls and iteration, seeks, and the end |
 //! | `shared` | functions that both use |
-//! | `process` | `process`: the native part of `strandline/_process.py` |
+//! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
 mod buffer;
 mod closing;

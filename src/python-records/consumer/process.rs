@@ -1,4 +1,4 @@
-//! Processing messages side by side: the methods that `python/strandline/_process.py` builds on.
+//! Processing messages side by side: the methods that `python/strandline/_workers/process.py` builds on.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -242,7 +242,7 @@ impl Consumer {
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
-        slf.py().import("strandline._process")?.getattr("process")?.call((slf, handler), Some(&options))
+        slf.py().import("strandline._workers.process")?.getattr("process")?.call((slf, handler), Some(&options))
     }
 
     /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
@@ -296,7 +296,7 @@ impl AsyncConsumer {
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
-        slf.py().import("strandline._process")?.getattr("process_later")?.call((slf, handler), Some(&options))
+        slf.py().import("strandline._workers.process")?.getattr("process_later")?.call((slf, handler), Some(&options))
     }
 
     /// As `Consumer._poll`.

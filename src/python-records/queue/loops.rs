@@ -8,7 +8,7 @@
 //! | ends for an unknown reason | set aside | set aside, with a warning |
 //!
 //! A job that is set aside is released, unless the program decides about it in time. Only the implicit loop needs to know
-//! why it has ended, which `python/strandline/_loops.py` finds out.
+//! why it has ended, which `python/strandline/_workers/loops.py` finds out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use strandline_python_runtime::errors;
 use super::NativeQueue;
 use super::job::{Job, after_error};
 
-const LOOPS: &str = "strandline._loops";
+const LOOPS: &str = "strandline._workers.loops";
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
@@ -36,7 +36,7 @@ struct Turn {
     job: Option<Py<Job>>,
     /// The code and the instruction that have asked for the job.
     caller: Option<(usize, i64)>,
-    /// The `Loop` of `_loops.py` for that caller. An explicit loop has none.
+    /// The `Loop` of `_workers/loops.py` for that caller. An explicit loop has none.
     watcher: Option<Py<PyAny>>,
     /// Whether a `for` over a kept iterator has ended without an exception while it had this job.
     has_left: bool,

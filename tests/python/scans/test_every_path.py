@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import strandline as sl
-from strandline import _reading
+from strandline._scans import reading
 from support.schemas import seeds
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -51,7 +51,7 @@ def test_a_late_value_does_not_become_null_in_silence(
     producer.send_table(topic.name, [{"a": 2.5 if row == 400 else 1} for row in range(1_300)])
     with pytest.warns(UserWarning, match="values of a are read as null.*give a schema"):
         pa.table(topic.scan(value="json", errors="null"))
-    monkeypatch.setattr(_reading, "_CHECKED_BYTES", 1_000)
+    monkeypatch.setattr(reading, "_CHECKED_BYTES", 1_000)
     for errors in ("raise", "null"):
         for name in ("lazy", "duckdb"):
             with pytest.raises(Exception, match="give a schema"):

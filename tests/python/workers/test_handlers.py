@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._schedule import LONGEST, Schedule
+from strandline._workers.schedule import LONGEST, Schedule
 from support.waiting import until
 
 from .helpers import KINDS, WAIT, fill, queue_of, reader, work

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._control import CURRENT
+from strandline._workers.control import CURRENT
 from strandline.errors import InvalidRequestError
 from support.waiting import async_until, until
 
@@ -233,7 +233,7 @@ def test_a_queue_may_begin_with_new_jobs(cluster: sl.Cluster, jobs: sl.Topic) ->
 
 INTERRUPTED = """
 import sys, threading, strandline as sl
-from strandline._control import CURRENT
+from strandline._workers.control import CURRENT
 def handle(job):
     print("began", flush=True)
     while not CURRENT.get().is_stopping:

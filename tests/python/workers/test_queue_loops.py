@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline import _loops
+from strandline._workers import loops
 
 from .helpers import WAIT, fail, fill, queue_of
 
@@ -148,7 +148,7 @@ def test_an_interrupt_through_a_generator_uses_up_no_delivery(cluster: sl.Cluste
 def test_an_untested_python_releases_the_last_job(
     cluster: sl.Cluster, topic: sl.Topic, code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_loops, "IS_TESTED", False)
+    monkeypatch.setattr(loops, "IS_TESTED", False)
     with queue_of(cluster, topic, 1) as queue:
         loop(code, queue)
     assert queue.counts[:2] == (0, 1)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._control import CURRENT
+from strandline._workers.control import CURRENT
 from support.soak import TIMES
 from support.waiting import until
 
@@ -120,7 +120,7 @@ def test_closing_the_client_lets_the_handlers_end(cluster: sl.Cluster, topic: sl
 
 TERMINATED = """
 import os, signal, sys, threading, strandline as sl
-from strandline._control import CURRENT
+from strandline._workers.control import CURRENT
 client = sl.connect(sys.argv[1])
 def handle(job):
     producer.send(sys.argv[2] + ".out", job.value)

@@ -21,12 +21,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 import strandline as sl
-from strandline import _jobs, _ledger, _pool
+from strandline._workers import jobs, ledger, pool
 from support.soak import IS_SOAK, TIMES
 
 PACKAGE = str(Path(sl.__file__).parent)
-LOOP = {"_control", "_dead_letters", "_handlers", "_jobs", "_ledger", "_pool", "_process", "_runner", "_schedule"}
-FILES = {f"{PACKAGE}/{name}.py" for name in LOOP}
+FILES = {str(file) for file in Path(PACKAGE, "_workers").glob("*.py") if file.stem not in ("__init__", "loops")}
 KINDS = ["process", "async process", "run", "async run"]
 KEYS = 3
 NAMES = itertools.count()
@@ -268,35 +267,35 @@ def test_the_rules_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kin
 
 
 def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    positions = _ledger.Ledger.positions
+    positions = ledger.Ledger.positions
 
-    def without_inbox(ledger: _ledger.Ledger) -> object:
+    def without_inbox(ledger: ledger.Ledger) -> object:
         ledger.inbox.clear()
         return positions(ledger)
 
-    monkeypatch.setattr(_ledger.Ledger, "positions", without_inbox)
+    monkeypatch.setattr(ledger.Ledger, "positions", without_inbox)
     with pytest.raises(AssertionError, match="a message is committed that is not done"):
-        interrupt_each_line(cluster, "async process", {_ledger.__file__})
+        interrupt_each_line(cluster, "async process", {ledger.__file__})
 
 
 def test_a_key_that_goes_on_after_a_failure_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    after_failure = _pool.Pool._after_failure
+    after_failure = pool.Pool._after_failure
 
     async def frees_the_lane(pool: Any, task: Any, error: BaseException) -> bool | None:
         with contextlib.suppress(FailureError):
             return await after_failure(pool, task, error)
         return False
 
-    monkeypatch.setattr(_pool.Pool, "_after_failure", frees_the_lane)
+    monkeypatch.setattr(pool.Pool, "_after_failure", frees_the_lane)
     with pytest.raises(AssertionError, match="a key is out of order"):
         explore(cluster, "process", 100, shrinks=False)
 
 
 def test_a_stop_that_uses_up_deliveries_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    def releases(runner: _jobs.JobRunner) -> None:
+    def releases(runner: jobs.JobRunner) -> None:
         runner.native.close()
         runner.ended.set()
 
-    monkeypatch.setattr(_jobs.JobRunner, "detach", releases)
+    monkeypatch.setattr(jobs.JobRunner, "detach", releases)
     with pytest.raises(AssertionError, match="an orderly stop has used up a delivery"):
         explore(cluster, "run", 100, shrinks=False)

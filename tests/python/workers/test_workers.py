@@ -13,7 +13,7 @@ from typing import Any, Literal
 import pytest
 
 import strandline as sl
-from strandline._ledger import Ledger, listed, listing
+from strandline._workers.ledger import Ledger, listed, listing
 from strandline.types import CommittedOffset
 from support.waiting import async_until, until
 

@@ -14,16 +14,16 @@ from collections import deque
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
-from strandline._control import CURRENT, TICK, complete
-from strandline._handlers import WrongHandler, await_for, check, wait_for
-from strandline._schedule import M, Schedule
+from strandline._workers.control import CURRENT, TICK, complete
+from strandline._workers.handlers import WrongHandler, await_for, check, wait_for
+from strandline._workers.schedule import M, Schedule
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-    from strandline._control import Control
-    from strandline._schedule import Task
     from strandline._strandline import Message
+    from strandline._workers.control import Control
+    from strandline._workers.schedule import Task
 
 LOG = logging.getLogger("strandline")
 # How many failed messages may wait for another try, for each worker.

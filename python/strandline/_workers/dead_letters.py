@@ -10,8 +10,8 @@ from strandline.errors import InvalidRecordError, KafkaError, MessageTooLargeErr
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline._control import Control
     from strandline._strandline import AsyncProducer, Message, Producer
+    from strandline._workers.control import Control
 
 LOG = logging.getLogger("strandline")
 PREFIX = "__dlq.errors."

@@ -12,19 +12,19 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._control import CURRENT, TICK, Control, complete
-from strandline._ledger import Ledger, listed
-from strandline._pool import IN_WORK, Rules
-from strandline._runner import Runner
 from strandline._strandline import AsyncConsumer, Message
+from strandline._workers.control import CURRENT, TICK, Control, complete
+from strandline._workers.ledger import Ledger, listed
+from strandline._workers.pool import IN_WORK, Rules
+from strandline._workers.runner import Runner
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Hashable
     from typing import Literal, TypeAlias
 
-    from strandline._pool import Worked
     from strandline._strandline import Consumer
+    from strandline._workers.pool import Worked
     from strandline.scan import Progress
     from strandline.types import CommittedOffset
 

@@ -16,14 +16,14 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from strandline._control import TICK, Control
-from strandline._runner import Runner
 from strandline._strandline import Job
+from strandline._workers.control import TICK, Control
+from strandline._workers.runner import Runner
 from strandline.errors import ClosedError, InvalidRequestError
 
 if TYPE_CHECKING:
-    from strandline._pool import Rules
     from strandline._strandline import NativeQueue
+    from strandline._workers.pool import Rules
 
 LOG = logging.getLogger("strandline")
 

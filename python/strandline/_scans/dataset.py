@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.dataset as ds
 
-from strandline import _reading
-from strandline._bounds import narrow, of_pyarrow
+from strandline._scans import reading
+from strandline._scans.bounds import narrow, of_pyarrow
 
 if TYPE_CHECKING:
     import pyarrow.compute as pc
@@ -30,7 +30,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
     @property
     def schema(self) -> pa.Schema:
         """The schema of its rows."""
-        return _reading.schema(self._scan)
+        return reading.schema(self._scan)
 
     def scanner(
         self,
@@ -44,13 +44,13 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         if isinstance(columns, list):
             # pyarrow cannot list the columns of a filter, so all columns whose names it prints are read as well.
             expression = "" if filter is None else str(filter)
-            scan = _reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
+            scan = reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
         if filter is not None:
             scan = narrow(scan, of_pyarrow(filter))
         if batch_size is not None:
             options["batch_size"] = batch_size
-        batches = map(pa.record_batch, _reading.complete(scan, False))
-        reader = pa.RecordBatchReader.from_batches(_reading.schema(scan), batches)
+        batches = map(pa.record_batch, reading.complete(scan, False))
+        reader = pa.RecordBatchReader.from_batches(reading.schema(scan), batches)
         return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 
     def count_rows(self, filter: pc.Expression | None = None, **options: Any) -> int:

@@ -15,7 +15,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from strandline._arrays import has, is_view, replaced, without_views
+from strandline._scans.arrays import has, is_view, replaced, without_views
 
 
 def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:

@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from strandline._names import check_names
-from strandline._objects import Absent, Typed, groups_of, has_one_type, single
 from strandline._optional import needs
+from strandline._sending.names import check_names
+from strandline._sending.objects import Absent, Typed, groups_of, has_one_type, single
 from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:

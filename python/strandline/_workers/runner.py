@@ -7,18 +7,18 @@ import signal
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic
 
-from strandline._control import Supervisor, _Termination, complete, terminable
-from strandline._dead_letters import DeadLetters
-from strandline._pool import Tasks, Threads, Worked
 from strandline._progress import counted
-from strandline._schedule import M
 from strandline._strandline import _at_exit
+from strandline._workers.control import Supervisor, _Termination, complete, terminable
+from strandline._workers.dead_letters import DeadLetters
+from strandline._workers.pool import Tasks, Threads, Worked
+from strandline._workers.schedule import M
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from strandline._control import Control
-    from strandline._pool import Pool, Rules
+    from strandline._workers.control import Control
+    from strandline._workers.pool import Pool, Rules
     from strandline.scan import Progress
 
 

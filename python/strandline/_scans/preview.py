@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline import _reading
 from strandline._optional import needs
+from strandline._scans import reading
 
 if TYPE_CHECKING:
     import pyarrow
@@ -32,7 +32,7 @@ class Cells(NamedTuple):
 def cells(scan: NativeScan, rows: int) -> Cells:
     """Read the first rows of a scan."""
     needs("pyarrow", "showing rows")
-    table = _reading.table(scan.limit(rows), False)
+    table = reading.table(scan.limit(rows), False)
     columns = [[_type(column.type), *map(_cell, column)] for column in table.columns]
     return Cells(table.column_names, [list(row) for row in zip(*columns, strict=True)])
 
@@ -40,7 +40,7 @@ def cells(scan: NativeScan, rows: int) -> Cells:
 def has_objects(scan: NativeScan, rows: int) -> bool:
     """Return whether the first values of a scan of bytes look like JSON objects."""
     needs("pyarrow", "showing rows")
-    values = _reading.table(scan.select(["value"]).limit(rows), False)["value"].drop_null().to_pylist()
+    values = reading.table(scan.select(["value"]).limit(rows), False)["value"].drop_null().to_pylist()
     return bool(values) and all(value.startswith(b"{") for value in values)
 
 

@@ -6,8 +6,8 @@ import operator
 from bisect import bisect_left
 from typing import TYPE_CHECKING, SupportsIndex
 
-from strandline import _reading
 from strandline._optional import needs
+from strandline._scans import reading
 
 if TYPE_CHECKING:
     from strandline._strandline import NativeScan
@@ -30,7 +30,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
     pyarrow = needs("pyarrow", "tail() of several partitions")
-    table = _reading.table(scan.within(ranges).records(), False)
+    table = reading.table(scan.within(ranges).records(), False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
     left: dict[int, list[tuple[int, int]]] = {}
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):

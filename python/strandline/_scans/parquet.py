@@ -45,13 +45,13 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
     import pyarrow as pa
     from pyarrow import parquet
 
-    from strandline import _reading
-    from strandline._arrays import for_parquet
     from strandline._progress import reported
+    from strandline._scans import reading
+    from strandline._scans.arrays import for_parquet
 
     rows = 0
     batches = scan.batches(False, whole=whole)
-    schema = for_parquet(pa.Table.from_batches([], _reading.schema(scan))).schema
+    schema = for_parquet(pa.Table.from_batches([], reading.schema(scan))).schema
     with parquet.ParquetWriter(file, schema, **options) as writer:
         for batch in reported(batches, progress, scan.topic):
             made = for_parquet(pa.Table.from_batches([pa.record_batch(batch)]))
@@ -171,7 +171,7 @@ def _scan(arguments: Sequence[str]) -> int:
     except ImportError:
         print("strandline: --format parquet needs pyarrow: pip install pyarrow", file=sys.stderr)
         return 1
-    from strandline._arrays import for_parquet
+    from strandline._scans.arrays import for_parquet
 
     command = [sys.executable, "-m", "strandline", *_as_arrow(arguments)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as scan:

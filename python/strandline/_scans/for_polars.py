@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import polars as pl
 from polars.io.plugins import register_io_source
 
-from strandline import _reading
-from strandline._bounds import narrow, of_polars
+from strandline._scans import reading
+from strandline._scans.bounds import narrow, of_polars
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,7 +30,7 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
             wanted = wanted.limit(n_rows)
         if with_columns is not None:
             looked_at = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
-            wanted = _reading.only(wanted, looked_at)
+            wanted = reading.only(wanted, looked_at)
         left = n_rows
         for frame in frames(wanted):
             if predicate is not None:
@@ -49,17 +49,17 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
 
 def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
     """Read the whole scan."""
-    scan, batches = _reading.whole(scan, True, progress)
+    scan, batches = reading.whole(scan, True, progress)
     read = [pl.DataFrame(batch) for batch in batches]
     return pl.concat(read, rechunk=False) if read else _empty(scan)
 
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
     """Read batch by batch: polars would read a whole stream, and memory use must stay bounded."""
-    for batch in _reading.complete(scan, True):
+    for batch in reading.complete(scan, True):
         yield pl.DataFrame(batch)
 
 
 def _empty(scan: NativeScan) -> pl.DataFrame:
     """Return a frame with the scan's schema and without rows."""
-    return pl.DataFrame(_reading.Exported(scan.limit(0), True))
+    return pl.DataFrame(reading.Exported(scan.limit(0), True))

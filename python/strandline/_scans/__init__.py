@@ -1,0 +1,1 @@
+"""Reading a scan, and handing it to pyarrow, pandas, polars and Parquet."""

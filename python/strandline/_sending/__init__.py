@@ -1,0 +1,1 @@
+"""Python's objects and frames on their way into records."""

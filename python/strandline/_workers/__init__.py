@@ -1,0 +1,1 @@
+"""The workers of `Consumer.process` and `Queue.run`, and the loops over queues."""
