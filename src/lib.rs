@@ -17,6 +17,7 @@
 //! | layer | crate | what it contains | what it does not depend on |
 //! |---|---|---|---|
 //! | 1 | `common` | ids, the clock, transports, shutdown, page-aligned buffers | anything above |
+//! | 1 | `python-names` | for the bindings: each name in the Python package that they use | anything above |
 //! | 2 | `config` | each broker, topic and client key once: type, default, range, text, whether it may change | the code that reads it |
 //! | 2 | `json` | the one reader and the one writer of JSON text, and the rule for two types of values | Arrow, Python |
 //! | 2 | `metrics` | the table of all metrics, their counters and their text format | the code that counts |

@@ -105,6 +105,7 @@ __all__ = [
     "__version__",
     "_after_fork",
     "_at_exit",
+    "_called_names",
     "_commit_soon",
     "_error_table",
     "_json_texts",
@@ -288,6 +289,7 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
     [(0, 'UA'), (1, 'AA')]
     """
 
+def _called_names() -> list[tuple[str, str]]: ...
 def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...

@@ -7,8 +7,8 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
 use strandline_json::write::{self, Options, Style};
 use strandline_json::{MAX_DEPTH, time};
+use strandline_python_names as names;
 
-static PLAIN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static DATE: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 static UTC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -122,7 +122,7 @@ impl Writer {
             };
             time::restyled(&text, style, &mut self.out);
         } else {
-            let plain = PLAIN.import(py, "strandline._sending.objects", "plain")?.call1((value, style == Style::Python))?;
+            let plain = names::objects::plain.call(py, (value, style == Style::Python))?;
             let (form, plain): (Bound<'_, PyString>, Bound<'_, PyAny>) = plain.extract()?;
             match form.to_str()? {
                 "json" => self.out.extend_from_slice(plain.cast::<PyString>()?.to_str()?.as_bytes()),

@@ -4,6 +4,7 @@
 
 use pyo3::exceptions::PyAttributeError;
 use pyo3::prelude::*;
+use strandline_python_names as names;
 
 use crate::consumer::Consumer;
 use crate::delivery::Delivery;
@@ -12,7 +13,7 @@ use crate::producer::Producer;
 
 /// Returns the error for a name that a class lacks; `python/strandline/_advice.py` has the texts.
 pub fn missing(py: Python<'_>, class: &str, name: &str) -> PyResult<()> {
-    let text: String = py.import("strandline._advice")?.call_method1("missing", (class, name))?.extract()?;
+    let text: String = names::advice::missing.call(py, (class, name))?.extract()?;
     Err(PyAttributeError::new_err(text))
 }
 

@@ -15,6 +15,7 @@ use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::alone::{json_type, single};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::convert::header_pairs;
 use strandline_python_runtime::{Home, convert, errors, objects};
@@ -436,7 +437,7 @@ impl Message {
 
     /// Returns the HTML for notebooks: the fields of the message, one per line.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.py().import("strandline._html")?.call_method1("message", (slf,))
+        names::html::message.call(slf.py(), (slf,))
     }
 
     fn __eq__(&self, other: &Message) -> bool {

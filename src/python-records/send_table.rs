@@ -14,9 +14,9 @@ use strandline_arrow::source::SharedSource;
 use strandline_arrow::{FetchSource, SendError, TableOptions, TablePlan, TableSender};
 use strandline_client::producer::bulk::BulkReport;
 use strandline_client::producer::{Bulk, Unseen};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::types::tuple;
 use strandline_python_runtime::{convert, errors, log, signals};
 use strandline_python_source as source;
 use strandline_python_source::Source;
@@ -212,11 +212,11 @@ fn report(py: Python<'_>, report: BulkReport) -> PyResult<Bound<'_, PyAny>> {
     let partitions = PyDict::new(py);
     for (partition, written) in &report.written {
         let fields = (written.count, written.first_offset, written.last_offset);
-        partitions.set_item(partition, tuple(py, "SentPartition", fields)?)?;
+        partitions.set_item(partition, names::types::SentPartition.call(py, fields)?)?;
     }
     let rows: u64 = report.written.values().map(|written| written.count).sum();
     let failed = report.failed.into_iter().map(|(row, error)| (row, errors::client(error).into_value(py)));
-    tuple(py, "SentTable", (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
+    names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
 }
 
 fn error(error: SendError) -> PyErr {

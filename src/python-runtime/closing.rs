@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyList, PyTuple};
+use strandline_python_names as names;
 
 /// The time that an object has beyond its limit, to report what it could not do.
 const GRACE: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ impl Taker {
         if messages.is_empty()? {
             return Ok(messages.unbind());
         }
-        let (polled, loops) = (module(py)?.call_method1(pyo3::intern!(py, "Polled"), (messages,))?, PyList::empty(py));
+        let (polled, loops) = (names::closing::Polled.call(py, (messages,))?, PyList::empty(py));
         polled.setattr(pyo3::intern!(py, "_loops"), &loops)?;
         // The former object is dropped after the lock is released.
         let _former = self.loops.lock().replace(loops.unbind());
@@ -94,7 +94,7 @@ impl Taker {
     /// Notes that the current task takes messages.
     pub fn note_task(&self, py: Python<'_>) -> PyResult<()> {
         self.note_thread();
-        let task = module(py)?.call_method0(pyo3::intern!(py, "task_end"))?;
+        let task = names::closing::task_end.call(py, ())?;
         // The former object is dropped after the lock is released.
         let _former = self.task.lock().replace(task.unbind());
         Ok(())
@@ -104,7 +104,7 @@ impl Taker {
     pub fn has_finished(&self, py: Python<'_>, ending: Ending) -> PyResult<bool> {
         let loops = self.loops.lock().as_ref().map(|loops| loops.clone_ref(py));
         if let Some(loops) = loops.filter(|_| self.has_polled.load(Ordering::Relaxed))
-            && module(py)?.call_method1("has_stopped_early", (loops,))?.is_truthy()?
+            && names::closing::has_stopped_early.call(py, (loops,))?.is_truthy()?
         {
             return Ok(false);
         }
@@ -114,8 +114,8 @@ impl Taker {
             None => self.thread.load(Ordering::Relaxed) == this_thread(),
         };
         match ending {
-            Ending::Call if is_taker => module(py)?.call_method0("is_orderly_call")?.is_truthy(),
-            Ending::Exit if is_taker => module(py)?.call_method0("has_program_returned")?.is_truthy(),
+            Ending::Call if is_taker => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
+            Ending::Exit if is_taker => names::closing::has_program_returned.call(py, ())?.is_truthy(),
             Ending::Block => Ok(is_taker),
             Ending::Call | Ending::Exit | Ending::Error => Ok(false),
         }
@@ -130,14 +130,9 @@ fn this_thread() -> u64 {
     THIS.with(|this| *this)
 }
 
-fn module(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
-    static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
-    Ok(MODULE.get_or_try_init(py, || py.import("strandline._closing").map(Bound::unbind))?.bind(py))
-}
-
 /// Makes sure that the end of this process closes its clients, also in a child of `multiprocessing`.
 pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
-    module(py)?.call_method0("watch_exit").map(drop)
+    names::closing::watch_exit.call(py, ()).map(drop)
 }
 
 /// The call of `on_revoke` with the partitions that a client still has.

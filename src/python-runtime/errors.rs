@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyTimeoutError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyString, PyType};
+use pyo3::types::{PyDict, PyType};
 use strandline_arrow::ScanError;
 use strandline_broker::OpenError;
 use strandline_client::ClientError;
@@ -18,6 +17,7 @@ use strandline_cluster::{LocalError, StartError};
 use strandline_config::ConfigError;
 use strandline_log::StorageError;
 use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
 use strandline_registry::client::RegistryError;
 use strandline_snapshot::CopyError;
 
@@ -28,21 +28,13 @@ pub fn _error_table() -> Vec<(i16, &'static str, bool, &'static str)> {
     errors.map(|code| (code.code(), code.name(), code.retriable(), code.message())).collect()
 }
 
-fn module(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-    Ok(py.import("strandline.errors")?.into_any())
-}
-
 /// Creates an exception of the class for a code.
 pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
     Python::attach(|py| {
-        static BY_CODE: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
         let make = || -> PyResult<PyErr> {
-            let table = BY_CODE.get_or_try_init(py, || -> PyResult<_> {
-                Ok(module(py)?.getattr("_BY_CODE")?.cast_into::<PyDict>()?.unbind())
-            })?;
-            let class = match table.bind(py).get_item(code.code())? {
+            let class = match names::errors::_BY_CODE.get(py)?.cast::<PyDict>()?.get_item(code.code())? {
                 Some(class) => class.cast_into::<PyType>()?,
-                None => module(py)?.getattr("KafkaError")?.cast_into::<PyType>()?,
+                None => names::errors::KafkaError.get(py)?.clone().cast_into::<PyType>()?,
             };
             let error = PyErr::from_type(class, (sentence,));
             if !code.is_known() {
@@ -55,13 +47,13 @@ pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
 }
 
 /// Creates an exception of a class of `strandline.errors` that has no code of its own.
-fn named(class: &str, sentence: String) -> PyErr {
-    if class == "ClosedError" {
+fn named(class: &names::Name, sentence: String) -> PyErr {
+    if std::ptr::eq(class, &names::errors::ClosedError) {
         crate::sleep_if_ending();
     }
     Python::attach(|py| {
         let make = || -> PyResult<PyErr> {
-            let class = module(py)?.getattr(PyString::new(py, class))?.cast_into::<PyType>()?;
+            let class = class.get(py)?.clone().cast_into::<PyType>()?;
             Ok(PyErr::from_type(class, (sentence,)))
         };
         make().unwrap_or_else(|error| error)
@@ -74,7 +66,7 @@ pub fn client(error: ClientError) -> PyErr {
     match error {
         ClientError::Kafka { code, .. } => coded(code, sentence),
         ClientError::Timeout { .. } => coded(ErrorCode::REQUEST_TIMED_OUT, sentence),
-        ClientError::Tls { .. } => named("TlsError", sentence),
+        ClientError::Tls { .. } => named(&names::errors::TlsError, sentence),
         ClientError::Disconnected { .. } => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
         ClientError::UnsupportedVersion { .. } | ClientError::Request(_) => {
             coded(ErrorCode::UNSUPPORTED_VERSION, sentence)
@@ -84,9 +76,9 @@ pub fn client(error: ClientError) -> PyErr {
         ClientError::Config(_) => coded(ErrorCode::INVALID_CONFIG, sentence),
         ClientError::Invalid(_) => coded(ErrorCode::INVALID_REQUEST, sentence),
         ClientError::Truncated { .. } => coded(ErrorCode::OFFSET_OUT_OF_RANGE, sentence),
-        ClientError::NoOffset(_) => named("NoOffsetForPartitionError", sentence),
-        ClientError::BufferFull { .. } => named("BufferExhaustedError", sentence),
-        ClientError::Closed(_) => named("ClosedError", sentence),
+        ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
+        ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
+        ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
     }
 }
 
@@ -95,7 +87,9 @@ pub fn registry(error: RegistryError) -> PyErr {
     let sentence = error.to_string();
     match error {
         RegistryError::Unreachable(_) => coded(ErrorCode::NETWORK_EXCEPTION, sentence),
-        RegistryError::Refused { .. } | RegistryError::Schema(_) => named("SchemaRegistryError", sentence),
+        RegistryError::Refused { .. } | RegistryError::Schema(_) => {
+            named(&names::errors::SchemaRegistryError, sentence)
+        }
     }
 }
 
@@ -116,12 +110,15 @@ pub fn invalid(sentence: impl Into<String>) -> PyErr {
 
 /// Creates the exception for the use of a closed object.
 pub fn closed(what: &str) -> PyErr {
-    named("ClosedError", format!("the {what} is closed"))
+    named(&names::errors::ClosedError, format!("the {what} is closed"))
 }
 
 /// Creates the exception for the use of a parent's object in its forked child.
 pub(crate) fn forked(what: &str) -> PyErr {
-    named("ForkedError", format!("this {what} was created before os.fork(): create a new one in the child process"))
+    named(
+        &names::errors::ForkedError,
+        format!("this {what} was created before os.fork(): create a new one in the child process"),
+    )
 }
 
 /// Creates the subclass of `OSError` for an error number of the system.

@@ -2,18 +2,13 @@
 
 use std::collections::HashMap;
 
-use pyo3::call::PyCallArgs;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
 use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
+use strandline_python_names as names;
 
 use crate::kinds;
-
-/// Creates a tuple of the class with this name.
-pub fn tuple<'py>(py: Python<'py>, class: &str, fields: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
-    py.import("strandline.types")?.getattr(class)?.call1(fields)
-}
 
 /// Returns the epoch; `None` if the broker did not return it.
 pub fn epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
@@ -22,7 +17,7 @@ pub fn epoch(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
 
 /// Converts a partition.
 pub fn partition<'py>(py: Python<'py>, partition: &TopicPartition) -> PyResult<Bound<'py, PyAny>> {
-    tuple(py, "TopicPartition", (&partition.topic, partition.partition))
+    names::types::TopicPartition.call(py, (&partition.topic, partition.partition))
 }
 
 /// Returns a sorted list of partitions.
@@ -34,7 +29,7 @@ pub fn partitions<'py>(py: Python<'py>, partitions: &[TopicPartition]) -> PyResu
 
 /// Converts a committed offset.
 pub fn committed<'py>(py: Python<'py>, committed: &CommittedOffset) -> PyResult<Bound<'py, PyAny>> {
-    tuple(py, "CommittedOffset", (committed.offset, &committed.metadata, epoch(committed.leader_epoch)))
+    names::types::CommittedOffset.call(py, (committed.offset, &committed.metadata, epoch(committed.leader_epoch)))
 }
 
 /// Returns a dict by partition, in the order of the partitions.

@@ -26,6 +26,7 @@ use strandline_config::adopt::Adopted;
 use strandline_config::{Scope, Values, find};
 use strandline_console::Served;
 use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::closing::{Ending, LastCallback};
 use strandline_python_runtime::tokens::Provider;
@@ -374,7 +375,7 @@ pub type Reduced<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
 /// Returns what pickle stores for an object that `method` of a `Client` creates: another process opens its own
 /// connections.
 pub fn reduced<'py>(py: Python<'py>, source: &Arc<Source>, method: &str, name: Option<&str>) -> PyResult<Reduced<'py>> {
-    let class = py.import("strandline._strandline")?.getattr("Client")?;
+    let class = names::extension::Client.get(py)?;
     let client = class.call_method1("_of", (SourceHandle(source.clone()),))?;
     Ok((client.getattr(method)?, PyTuple::new(py, name)?))
 }

@@ -17,6 +17,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_arrow::plan::{Made, Placed};
 use strandline_columns::encoder;
+use strandline_python_names as names;
 use strandline_python_runtime::signals::Raised;
 
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
@@ -38,11 +39,10 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     if let Placed::Column(name) = &options.partition {
         whole.push(name);
     }
-    let frames = data.py().import("strandline._sending.frames")?;
     let (keys, values) = (names(&options.key), names(&options.value));
     let (timestamp, is_json) = (options.timestamp.as_deref(), spec.format.starts_with("json"));
     let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
-    let exported = frames.call_method1("exported", arguments)?;
+    let exported = names::frames::exported.call(data.py(), arguments)?;
     let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
     let batches = read(&data)?;
     if json.is_empty() {

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_arrow::{Progress, Scan, ScanError, ScanReader};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Apart, Home, errors};
 use strandline_python_source as source;
@@ -25,7 +26,7 @@ pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> Py
         return Ok(());
     }
     let fields: Vec<(&String, &u64)> = left_out.iter().collect();
-    py.import("strandline.scan")?.getattr("_left_out")?.call1((topic, fields)).map(drop)
+    names::scan::_left_out.call(py, (topic, fields)).map(drop)
 }
 
 /// Warns about columns in which values may have become text.

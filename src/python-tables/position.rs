@@ -13,6 +13,7 @@ use strandline_arrow::{Scan, ScanError, ScanOptions};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_common::units;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::kinds;
 use strandline_python_runtime::{convert, errors};
@@ -25,7 +26,7 @@ const LEAST_MILLIS: i64 = 100_000_000_000;
 
 /// Returns the id of the group, if a position is `committed(group_id)`.
 pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
-    match given.is_instance(&given.py().import("strandline.scan")?.getattr("Committed")?)? {
+    match given.is_instance(names::scan::Committed.get(given.py())?)? {
         true => given.getattr("group_id")?.extract().map(Some),
         false => Ok(None),
     }

@@ -20,6 +20,7 @@ use strandline_arrow::{Binary, Column, Decoding, FetchSource, Form, Scan, ScanEr
 use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, convert, errors};
 use strandline_python_source as source;
@@ -82,7 +83,7 @@ pub fn make<'py>(
     let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
     let native =
         NativeScan { scan: Home::new("scan", scan), auto, place: origin.place(), group: group.map(Arc::new), least };
-    py.import("strandline.scan")?.getattr("Scan")?.call1((native,))
+    names::scan::Scan.call(py, (native,))
 }
 
 /// Fixes the offsets of a scan of `topic`.

@@ -21,6 +21,7 @@ use strandline_client::consumer::{Consumer, RebalanceEvent};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::Scope;
 use strandline_network::offsets::{CommittedOffset, Committer};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
 use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
@@ -276,7 +277,7 @@ pub fn make<'py>(
         topic: topic.to_owned(),
         group_id: following.group_id.map(ToOwned::to_owned),
     };
-    py.import("strandline.stream")?.getattr("Stream")?.call1((native, following.callbacks))
+    names::stream::Stream.call(py, (native, following.callbacks))
 }
 
 /// Returns the offsets that a transaction commits for a `Stream`, and the identity to commit them with; `None` for an

@@ -4,11 +4,12 @@
 //! file binds one concept (the producer, the consumer, the cluster ...), and the module below lists everything that
 //! Python sees. `python/strandline/_strandline.pyi` declares the types, and a test checks that the two agree.
 //!
-//! The bindings are six crates, so that only those which each record passes need to be optimized. Each uses only those
+//! The bindings are seven crates, so that only those which each record passes need to be optimized. Each uses only those
 //! above it in this table.
 //!
 //! | crate | what is in it |
 //! |---|---|
+//! | `python-names` | each name in the Python package that the bindings use |
 //! | `python-json` | Python's objects as JSON, and back |
 //! | `python-runtime` | tokio, waiting, Ctrl-C, fork and exit; awaitables; conversions of arguments, results and errors |
 //! | `python-source` | what all clients of one cluster share: address, settings, clock, and the brokers if they run here |
@@ -54,6 +55,8 @@ mod _strandline {
     use super::main;
     #[pymodule_export]
     use strandline_python_json::_json_texts;
+    #[pymodule_export]
+    use strandline_python_names::_called_names;
     #[pymodule_export]
     use strandline_python_records::async_delivery::AsyncDelivery;
     #[pymodule_export]

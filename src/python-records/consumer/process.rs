@@ -12,6 +12,7 @@ use pyo3::types::{PyDict, PyList};
 use strandline_client as client;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::faces;
@@ -242,7 +243,7 @@ impl Consumer {
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
-        slf.py().import("strandline._workers.process")?.getattr("process")?.call((slf, handler), Some(&options))
+        names::process::process.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
     /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
@@ -296,7 +297,7 @@ impl AsyncConsumer {
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
-        slf.py().import("strandline._workers.process")?.getattr("process_later")?.call((slf, handler), Some(&options))
+        names::process::process_later.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
     /// As `Consumer._poll`.

@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, ListedOffset};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::types::{Commit, Named};
@@ -164,7 +165,7 @@ pub fn found_time(py: Python<'_>, listed: &ListedOffset) -> PyResult<Py<PyAny>> 
         return Ok(py.None());
     }
     let fields = (listed.offset, listed.timestamp, types::epoch(listed.leader_epoch));
-    Ok(types::tuple(py, "OffsetAndTimestamp", fields)?.unbind())
+    Ok(names::types::OffsetAndTimestamp.call(py, fields)?.unbind())
 }
 
 /// Converts the result of a lookup to an offset.

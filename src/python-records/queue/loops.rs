@@ -19,13 +19,12 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use strandline_client::queue::Decision;
+use strandline_python_names as names;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors;
 
 use super::NativeQueue;
 use super::job::{Job, after_error};
-
-const LOOPS: &str = "strandline._workers.loops";
 
 /// The state of a loop over a queue.
 #[derive(Clone, Default)]
@@ -90,7 +89,7 @@ impl Current {
             return Ok(());
         }
         drop(turn);
-        let watcher = py.import(LOOPS)?.call_method0("Loop")?;
+        let watcher = names::loops::Loop.call(py, ())?;
         let mut turn = self.0.lock();
         turn.caller = caller;
         let before = turn.watcher.replace(watcher.unbind());
@@ -136,7 +135,7 @@ impl Current {
         if !watcher.call_method0("is_in_call")?.is_truthy()? {
             held.release_soon()?;
         }
-        job.py().import(LOOPS)?.call_method1("warn", (job,)).map(drop)
+        names::loops::warn.call(job.py(), (job,)).map(drop)
     }
 
     /// Notes whether a `for` over a kept iterator is seen to end without an exception.
@@ -158,7 +157,7 @@ fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
     held.decide(Decision::Accept)?;
     let native = held.queue.get();
     if !native.has_advised.swap(true, Ordering::AcqRel) {
-        job.py().import(LOOPS)?.call_method1("advise", (native.queue()?.config().group_id.as_str(),))?;
+        names::loops::advise.call(job.py(), (native.queue()?.config().group_id.as_str(),))?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use pyo3::types::PyDict;
 use strandline_client as client;
 use strandline_client::queue::{self, Arrival, Decision, JobId, Queue, QueueConfig};
 use strandline_config::Scope;
+use strandline_python_names as names;
 use tokio::sync::watch;
 
 pub use self::job::Job;
@@ -49,7 +50,7 @@ pub struct QueueSpec<'a, 'py> {
 pub fn make<'py>(
     py: Python<'py>,
     source: &Arc<Source>,
-    class: &str,
+    class: &names::Name,
     wanted: QueueSpec<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     if wanted.topics.is_empty() || wanted.group_id.is_empty() {
@@ -80,7 +81,7 @@ pub fn make<'py>(
         is_explicit,
         has_advised: AtomicBool::new(false),
     };
-    py.import("strandline.queue")?.getattr(class)?.call1((native,))
+    class.call(py, (native,))
 }
 
 /// Returns the configs of a producer for dead letters.

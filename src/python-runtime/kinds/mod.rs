@@ -22,6 +22,7 @@ use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyMapping, PyString, PyTuple, 
 use strandline_common::ids::TopicPartition;
 use strandline_common::units;
 use strandline_config::properties;
+use strandline_python_names as names;
 use strandline_security::files;
 
 use crate::convert::{is_integer, plain};
@@ -44,7 +45,7 @@ pub fn refused(name: &str, value: &Bound<'_, PyAny>, takes: &str) -> PyErr {
             || value.is_instance_of::<PyInt>()
             || value.is_instance_of::<PyFloat>();
         let shown = if is_scalar { value.repr()? } else { value.get_type().name()? };
-        let class = value.py().import("strandline._arguments")?.getattr("ArgumentError")?.cast_into::<PyType>()?;
+        let class = names::arguments::ArgumentError.get(value.py())?.clone().cast_into::<PyType>()?;
         Ok(PyErr::from_type(class, (format!("{name} is {shown}: it must be {takes}"),)))
     };
     make().unwrap_or_else(|error| error)
@@ -143,8 +144,9 @@ fn is_address(text: &str) -> bool {
 
 /// Returns whether a value is a `Topic` or a `DataDirTopic`. Higher crates define both classes.
 fn is_topic_object(value: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let module = value.py().import("strandline._strandline")?;
-    Ok(value.is_instance(&module.getattr("Topic")?)? || value.is_instance(&module.getattr("DataDirTopic")?)?)
+    let py = value.py();
+    Ok(value.is_instance(names::extension::Topic.get(py)?)?
+        || value.is_instance(names::extension::DataDirTopic.get(py)?)?)
 }
 
 fn is_topic(value: &Bound<'_, PyAny>) -> PyResult<bool> {

@@ -3,6 +3,7 @@
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::types;
 
@@ -119,7 +120,7 @@ pub(crate) fn acl<'py>(py: Python<'py>, acl: &Acl) -> PyResult<Bound<'py, PyAny>
     let resource = (acl.kind.name(), &acl.name, acl.pattern.name());
     let fields =
         (principal, acl.operation.name(), resource.0, resource.1, resource.2, &acl.host, acl.permission.name());
-    types::tuple(py, "Acl", fields)
+    names::types::Acl.call(py, fields)
 }
 
 /// Converts text; the error is a ValueError.

@@ -9,6 +9,7 @@ use pyo3::types::{PyDict, PyList, PyTuple};
 use strandline_admin::configs::Alteration;
 use strandline_common::ids::NodeId;
 use strandline_config::Scope;
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, Step};
 use strandline_python_runtime::types::{Commit, Named, Partitions};
@@ -302,7 +303,7 @@ faces! {
             Ok(Call::new(async move { admin.list_groups().await }, |py, found| {
                 list(py, &found, |group| {
                     let fields = (&group.id, &group.protocol_type, &group.state, &group.group_type);
-                    types::tuple(py, "GroupListing", fields)
+                    names::types::GroupListing.call(py, fields)
                 })
             }))
         }
@@ -355,7 +356,7 @@ faces! {
             let admin = self.source()?.asker()?;
             let asking = async move { admin.list_transactions(&states.unwrap_or_default(), &[]).await };
             Ok(Call::new(asking, |py, found| {
-                list(py, &found, |one| types::tuple(py, "TransactionListing", (&one.id, &one.state, one.producer_id)))
+                list(py, &found, |one| names::types::TransactionListing.call(py, (&one.id, &one.state, one.producer_id)))
             }))
         }
 

@@ -10,6 +10,7 @@ use pyo3::types::PyDict;
 use strandline_admin::balance::{Load, MoveOptions, Progress, Report};
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::types::Named;
 use strandline_python_runtime::{arg, convert, errors, types};
@@ -82,7 +83,7 @@ impl Moving {
             Python::try_attach(move |py| {
                 let Progress { partitions_done, partitions, bytes_done, bytes, waiting_for } = progress;
                 let fields = (partitions_done, partitions, bytes_done, bytes, waiting_for);
-                callback.call1(py, (types::tuple(py, "MoveProgress", fields)?,)).map(drop)
+                callback.call1(py, (names::types::MoveProgress.call(py, fields)?,)).map(drop)
             })
         });
         calling.await.ok().flatten().unwrap_or(Ok(()))
@@ -91,15 +92,15 @@ impl Moving {
 
 fn plan(py: Python<'_>, report: &Report) -> PyResult<Py<PyAny>> {
     let moves = list(py, &report.moves, |one| {
-        types::tuple(py, "Move", (types::partition(py, &one.partition)?, &one.before, &one.after, one.bytes))
+        names::types::Move.call(py, (types::partition(py, &one.partition)?, &one.before, &one.after, one.bytes))
     })?;
     let (before, after) = (PyDict::new(py), PyDict::new(py));
-    let load = |load: &Load| types::tuple(py, "BrokerLoad", (load.bytes, load.replicas, load.leaders));
+    let load = |load: &Load| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));
     for (id, old, new) in &report.brokers {
         before.set_item(id, load(old)?)?;
         after.set_item(id, load(new)?)?;
     }
-    Ok(types::tuple(py, "MovePlan", (moves, before, after, &report.notes))?.unbind())
+    Ok(names::types::MovePlan.call(py, (moves, before, after, &report.notes))?.unbind())
 }
 
 faces! {
@@ -257,7 +258,7 @@ faces! {
             Ok(Call::new(async move { admin.list_reassignments(None).await }, |py, moving| {
                 let moving = moving.into_iter().map(|one| (one.partition.clone(), one)).collect();
                 let result = types::by_partition(py, &moving, |one| {
-                    types::tuple(py, "Reassignment", (&one.replicas, &one.adding, &one.removing))
+                    names::types::Reassignment.call(py, (&one.replicas, &one.adding, &one.removing))
                 })?;
                 Ok(result.into_any().unbind())
             }))

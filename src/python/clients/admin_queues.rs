@@ -5,6 +5,7 @@ use strandline_client::consumer::Consumer;
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_config::Scope;
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::{arg, errors, types};
 
@@ -31,7 +32,7 @@ faces! {
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
                 let result = types::by_partition(py, &found, |jobs| {
-                    types::tuple(py, "JobCounts", (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up))
+                    names::types::JobCounts.call(py, (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up))
                 })?;
                 Ok(result.into_any().unbind())
             }))
@@ -61,7 +62,7 @@ faces! {
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
             let admin = source.asker()?;
             let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
-            Ok(Call::new(sending, |py, done| Ok(types::tuple(py, "Redriven", (done.sent, done.skipped))?.unbind())))
+            Ok(Call::new(sending, |py, done| Ok(names::types::Redriven.call(py, (done.sent, done.skipped))?.unbind())))
         }
     }
     plain {}

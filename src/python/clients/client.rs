@@ -10,6 +10,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple, PyType};
 use strandline_config::Scope;
+use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
@@ -193,6 +194,6 @@ impl Client {
 
     /// Returns the HTML for notebooks: the cluster's topics.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.py().import("strandline._html")?.call_method1("cluster", (slf,))
+        names::html::cluster.call(slf.py(), (slf,))
     }
 }

@@ -12,6 +12,7 @@ use strandline_config::Scope;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::Control;
 use strandline_console::{Options, serve};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
 use strandline_python_runtime::{Close, Home, errors};
@@ -90,6 +91,6 @@ impl Console {
 
     /// Returns the HTML for notebooks: the page in a frame.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.py().import("strandline._html")?.call_method1("console", (slf,))
+        names::html::console.call(slf.py(), (slf,))
     }
 }

@@ -6,6 +6,7 @@ use pyo3::types::PyString;
 use strandline_admin::delegation_tokens::DelegationToken;
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::{arg, convert, types};
 use strandline_python_source::time::LAST;
@@ -177,7 +178,7 @@ fn convert_token<'py>(py: Python<'py>, token: &DelegationToken) -> PyResult<Boun
     let (owner, requester) = (token.owner.to_string(), token.requester.as_ref().map(Principal::to_string));
     let times = (moment(py, token.issued)?, moment(py, token.expires)?, moment(py, token.max)?);
     let fields = (&token.id, token.hmac.reveal(), owner, requester, renewers, times.0, times.1, times.2);
-    types::tuple(py, "DelegationToken", fields)
+    names::types::DelegationToken.call(py, fields)
 }
 
 /// A token in an argument: a `DelegationToken` or its HMAC.

@@ -10,6 +10,7 @@ use strandline_admin::transactions::TransactionDescription;
 use strandline_client as client;
 use strandline_common::ids::NodeId;
 use strandline_network::metadata::TopicView;
+use strandline_python_names as names;
 use strandline_python_runtime::types;
 
 /// Returns the result of each item, or the first error.
@@ -36,11 +37,11 @@ pub(crate) fn description<'py>(py: Python<'py>, topic: &TopicView) -> PyResult<B
     let partitions = topic.partitions.iter().enumerate().map(|(index, partition)| {
         let epoch = types::epoch(partition.leader_epoch);
         let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
-        types::tuple(py, "PartitionDescription", (index, partition.leader, epoch, replicas, isr, offline))
+        names::types::PartitionDescription.call(py, (index, partition.leader, epoch, replicas, isr, offline))
     });
     let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
     let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
-    types::tuple(py, "TopicDescription", (&*topic.name, id, topic.internal, partitions))
+    names::types::TopicDescription.call(py, (&*topic.name, id, topic.internal, partitions))
 }
 
 /// Returns a dict from config name to `ConfigEntry`.
@@ -50,7 +51,7 @@ pub(crate) fn configs<'py>(py: Python<'py>, entries: &[ConfigEntry]) -> PyResult
         let ConfigEntry { name, value, read_only, sensitive, documentation, .. } = entry;
         let source = source_name(entry.source);
         let fields = (name, value, source, *read_only, *sensitive, documentation);
-        dict.set_item(name, types::tuple(py, "ConfigEntry", fields)?)?;
+        dict.set_item(name, names::types::ConfigEntry.call(py, fields)?)?;
     }
     Ok(dict)
 }
@@ -75,10 +76,10 @@ pub(crate) fn group<'py>(py: Python<'py>, group: &GroupDescription) -> PyResult<
     let members = group.members.iter().map(|member| {
         let assignment = types::partitions(py, &member.assignment)?;
         let fields = (&member.id, &member.instance_id, &member.client_id, &member.host, assignment);
-        types::tuple(py, "GroupMember", fields)
+        names::types::GroupMember.call(py, fields)
     });
     let members = PyList::new(py, members.collect::<PyResult<Vec<_>>>()?)?;
-    types::tuple(py, "GroupDescription", (&group.id, &group.state, &group.protocol_type, &group.protocol, members))
+    names::types::GroupDescription.call(py, (&group.id, &group.state, &group.protocol_type, &group.protocol, members))
 }
 
 /// Returns a `TransactionDescription`.
@@ -86,13 +87,13 @@ pub(crate) fn transaction<'py>(py: Python<'py>, one: &TransactionDescription) ->
     let partitions = types::partitions(py, &one.partitions)?;
     let timeout = one.timeout.as_secs_f64();
     let fields = (&one.id, &one.state, one.producer_id, one.producer_epoch, timeout, one.started, partitions);
-    types::tuple(py, "TransactionDescription", fields)
+    names::types::TransactionDescription.call(py, fields)
 }
 
 /// Returns a `ClusterDescription`.
 pub(crate) fn cluster(py: Python<'_>, found: &ClusterDescription) -> PyResult<Py<PyAny>> {
-    let brokers = list(py, &found.brokers, |b| types::tuple(py, "Broker", (b.id, &b.host, b.port, &b.rack)))?;
-    Ok(types::tuple(py, "ClusterDescription", (&found.id, found.controller, brokers))?.unbind())
+    let brokers = list(py, &found.brokers, |b| names::types::Broker.call(py, (b.id, &b.host, b.port, &b.rack)))?;
+    Ok(names::types::ClusterDescription.call(py, (&found.id, found.controller, brokers))?.unbind())
 }
 
 /// Returns a list of `LogDir`.
@@ -102,8 +103,8 @@ pub(crate) fn log_dirs(py: Python<'_>, found: &[(NodeId, Vec<LogDir>)]) -> PyRes
         let replicas = list(py, &dir.replicas, |replica| {
             let name = &replica.partition;
             let fields = (&name.topic, name.partition, replica.size, replica.offset_lag, replica.is_future);
-            types::tuple(py, "ReplicaSize", fields)
+            names::types::ReplicaSize.call(py, fields)
         })?;
-        types::tuple(py, "LogDir", (**broker, &dir.path, dir.total_bytes, dir.usable_bytes, replicas))
+        names::types::LogDir.call(py, (**broker, &dir.path, dir.total_bytes, dir.usable_bytes, replicas))
     })
 }

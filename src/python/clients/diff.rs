@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use strandline_common::ids::TopicPartition;
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source::{Source, SourceHandle};
@@ -63,5 +64,5 @@ pub(crate) fn diff<'py>(
         DiffError::Scan(error) => errors::scan(error),
         DiffError::Arrow(error) => pyo3::exceptions::PyValueError::new_err(error.to_string()),
     })?;
-    py.import("strandline.differences")?.getattr("Differences")?.call1((NativeBatch::new(table), first))
+    names::differences::Differences.call(py, (NativeBatch::new(table), first))
 }

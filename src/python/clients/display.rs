@@ -1,6 +1,7 @@
 //! How a topic appears at a prompt or in a notebook. The page is built with an admin client, which itself returns topics.
 
 use pyo3::prelude::*;
+use strandline_python_names as names;
 use strandline_python_records::advice::missing;
 
 use crate::clients::admin::Admin;
@@ -11,7 +12,7 @@ impl Topic {
     /// Returns the HTML for notebooks: the partitions, the records over time, and the first rows.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         let source = slf.get().parts()?.0;
-        slf.py().import("strandline._html")?.call_method1("topic", (slf, Admin::new(source)))
+        names::html::topic.call(slf.py(), (slf, Admin::new(source)))
     }
 
     fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use strandline_admin::doctor::{Question, examine};
+use strandline_python_names as names;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::{arg, types};
@@ -19,9 +20,9 @@ pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Op
     let examining = async move { examine(&connector, admin.network().config(), &question).await };
     Ok(Call::raw(examining, |py, report| {
         let findings = list(py, &report.findings, |finding| {
-            types::tuple(py, "Finding", (finding.severity.name(), finding.code.name(), &finding.text))
+            names::types::Finding.call(py, (finding.severity.name(), finding.code.name(), &finding.text))
         })?;
-        Ok(types::tuple(py, "Diagnosis", (findings,))?.unbind())
+        Ok(names::types::Diagnosis.call(py, (findings,))?.unbind())
     }))
 }
 

@@ -115,7 +115,7 @@ macro_rules! creates_clients {
             /// ----------
             /// group_id : str
             fn group<'py>(&self, py: Python<'py>, group_id: &str) -> PyResult<Bound<'py, PyAny>> {
-                py.import("strandline.group")?.getattr("Group")?.call1((self.admin()?, group_id))
+                strandline_python_names::group::Group.call(py, (self.admin()?, group_id))
             }
 
             /// Create a pipeline: SQL or DataFrame code that runs on topics exactly once. It sends no request yet.
@@ -140,7 +140,7 @@ macro_rules! creates_clients {
                 query: &Bound<'py, PyAny>,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                slf.py().import("strandline.pipeline")?.getattr("Pipeline")?.call((slf, name, query), options)
+                strandline_python_names::pipeline::Pipeline.get(slf.py())?.call((slf, name, query), options)
             }
 
             /// Create a producer for the cluster.
@@ -247,7 +247,7 @@ macro_rules! creates_clients {
                     config: config.as_deref(),
                     keywords: configs,
                 };
-                queue::make(py, self.source()?, "Queue", wanted)
+                queue::make(py, self.source()?, &strandline_python_names::queue::Queue, wanted)
             }
 
             /// Create a queue for asyncio; see `AsyncQueue`.
@@ -279,7 +279,7 @@ macro_rules! creates_clients {
                     config: config.as_deref(),
                     keywords: configs,
                 };
-                queue::make(py, self.source()?, "AsyncQueue", wanted)
+                queue::make(py, self.source()?, &strandline_python_names::queue::AsyncQueue, wanted)
             }
 
             /// Create an admin client: topics, partitions, configs, groups and their offsets.

@@ -16,6 +16,7 @@ use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors, types};
 use strandline_python_source::{Reduced, Source, reduced};
@@ -283,7 +284,7 @@ impl Topic {
         };
         let spans = runtime::wait(py, asking)?.map_err(errors::client)?.into_iter().map(|span| {
             let moment = |timestamp| convert::datetime(py, timestamp);
-            types::tuple(py, "TimeSpan", (moment(span.start)?, moment(span.end)?, span.records))
+            names::types::TimeSpan.call(py, (moment(span.start)?, moment(span.end)?, span.records))
         });
         PyList::new(py, spans.collect::<PyResult<Vec<_>>>()?)
     }
@@ -435,11 +436,11 @@ impl Topic {
             let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);
             let fields =
                 (index, partition.leader, epoch, replicas, isr, offline, reach.earliest, reach.latest, log_ends);
-            types::tuple(py, "PartitionStatus", fields)
+            names::types::PartitionStatus.call(py, fields)
         });
         let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
         let id = (!view.id.is_zero()).then(|| view.id.to_string());
-        types::tuple(py, "TopicStatus", (&*view.name, id, view.internal, partitions))
+        names::types::TopicStatus.call(py, (&*view.name, id, view.internal, partitions))
     }
 
     /// Return the topic's configs: a dict from Kafka's name to a `ConfigEntry`.

@@ -6,6 +6,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_admin::quotas::QuotaEntity;
+use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::kinds::Config;
 use strandline_python_runtime::{arg, errors, kinds, types};
@@ -42,7 +43,7 @@ faces! {
             Ok(Call::new(asking, |py, found| {
                 list(py, &found, |(name, mechanisms)| {
                     let names: Vec<&str> = mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
-                    types::tuple(py, "User", (name, names))
+                    names::types::User.call(py, (name, names))
                 })
             }))
         }
@@ -136,7 +137,7 @@ faces! {
                 list(py, &found, |(entity, limits)| {
                     let dict = PyDict::new(py);
                     limits.iter().try_for_each(|(limit, value)| dict.set_item(limit, value))?;
-                    types::tuple(py, "Quota", (&entity.user, &entity.client_id, &entity.ip, dict))
+                    names::types::Quota.call(py, (&entity.user, &entity.client_id, &entity.ip, dict))
                 })
             }))
         }

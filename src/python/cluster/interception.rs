@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use strandline_broker::{Interruption, LoggedRequest, Release, RequestPart, Selection};
 use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{arg, errors};
 
@@ -248,7 +249,7 @@ impl Broker {
         let requests = requests.ok_or_else(|| {
             PyRuntimeError::new_err(format!("broker {id} has recorded no requests: call record_requests() first"))
         })?;
-        py.import("strandline.requests")?.getattr("Requests")?.call1((rows(py, &requests)?,))
+        names::requests::Requests.call(py, (rows(py, &requests)?,))
     }
 
     /// Advertise only the API versions of an older release of Apache Kafka to clients.

@@ -24,6 +24,7 @@ use pyo3::types::{PyDict, PyTuple};
 use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, metrics_table};
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
+use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
@@ -430,7 +431,7 @@ impl Cluster {
         let brokers = self.inner.get()?.0.clone();
         let metrics = runtime::wait(py, async move { brokers.local().metrics().await })?;
         let table = metrics_table(&metrics).map_err(|error| PyValueError::new_err(error.to_string()))?;
-        py.import("strandline.metrics")?.getattr("Metrics")?.call1((NativeBatch::new(table),))
+        names::metrics::Metrics.call(py, (NativeBatch::new(table),))
     }
 
     /// The cluster's clock: the machine's, or a manual one.
@@ -599,6 +600,6 @@ impl Cluster {
 
     /// Returns the HTML for notebooks: the cluster's topics.
     fn _repr_html_<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.py().import("strandline._html")?.call_method1("cluster", (slf,))
+        names::html::cluster.call(slf.py(), (slf,))
     }
 }

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use pyo3::prelude::*;
+use strandline_python_names as names;
 use strandline_python_runtime::errors;
 
 /// Returns the command that runs a broker in a process of its own: this interpreter, which loads only the extension
@@ -22,6 +23,6 @@ sys.exit(module.main(['strandline', 'serve', '--for-parent']))";
     let executable = executable.filter(|path| !path.is_empty()).ok_or_else(|| {
         errors::invalid("isolation='process' needs the path of this Python, but sys.executable is not set")
     })?;
-    let module: OsString = py.import("strandline._strandline")?.getattr("__file__")?.extract()?;
+    let module: OsString = names::extension::__file__.get(py)?.extract()?;
     Ok(vec![executable, "-ISc".into(), SCRIPT.into(), module])
 }

@@ -62,6 +62,15 @@ def test_a_missing_docstring_is_found() -> None:
     ]
 
 
+def test_each_name_that_the_bindings_call_exists() -> None:
+    names = strandline._strandline._called_names()
+    assert ("strandline.scan", "Scan") in names
+    assert [(module, name) for module, name in names if not hasattr(import_module(module), name)] == []
+    # A name that is spelled elsewhere would not be checked.
+    sources = (Path(__file__).parents[3] / "src").glob("python*/**/*.rs")
+    assert [file.name for file in sources if re.search(r'import\((py, )?"strandline', file.read_text())] == []
+
+
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # Libraries that are imported only for type checking; aliases of a `Literal`, which stubtest takes for a union;
     # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a

@@ -269,9 +269,9 @@ def test_the_rules_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kin
 def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     positions = ledger.Ledger.positions
 
-    def without_inbox(ledger: ledger.Ledger) -> object:
-        ledger.inbox.clear()
-        return positions(ledger)
+    def without_inbox(self: ledger.Ledger) -> object:
+        self.inbox.clear()
+        return positions(self)
 
     monkeypatch.setattr(ledger.Ledger, "positions", without_inbox)
     with pytest.raises(AssertionError, match="a message is committed that is not done"):
@@ -281,9 +281,9 @@ def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, m
 def test_a_key_that_goes_on_after_a_failure_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     after_failure = pool.Pool._after_failure
 
-    async def frees_the_lane(pool: Any, task: Any, error: BaseException) -> bool | None:
+    async def frees_the_lane(self: Any, task: Any, error: BaseException) -> bool | None:
         with contextlib.suppress(FailureError):
-            return await after_failure(pool, task, error)
+            return await after_failure(self, task, error)
         return False
 
     monkeypatch.setattr(pool.Pool, "_after_failure", frees_the_lane)

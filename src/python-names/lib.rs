@@ -1,0 +1,78 @@
+//! The names in the Python package that the bindings use.
+//!
+//! The compiler cannot check a name in a string, so this table is the only place where the bindings spell one.
+//! `tests/python/docs/test_package.py` resolves each row.
+
+use pyo3::call::PyCallArgs;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+
+/// An attribute of a module of the package, which is imported at its first use.
+pub struct Name {
+    module: &'static str,
+    attribute: &'static str,
+    value: PyOnceLock<Py<PyAny>>,
+}
+
+impl Name {
+    /// Returns the object.
+    pub fn get<'a, 'py>(&'a self, py: Python<'py>) -> PyResult<&'a Bound<'py, PyAny>> {
+        let import = || py.import(self.module)?.getattr(self.attribute).map(Bound::unbind);
+        Ok(self.value.get_or_try_init(py, import)?.bind(py))
+    }
+
+    /// Calls the function or class.
+    pub fn call<'py>(&self, py: Python<'py>, arguments: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.get(py)?.call1(arguments)
+    }
+}
+
+macro_rules! names {
+    ($($short:ident = $module:literal: $($attribute:ident),+;)+) => {
+        $(
+            #[doc = concat!("The names in `", $module, "`.")]
+            #[allow(non_upper_case_globals, reason = "the names are spelled as in Python")]
+            pub mod $short {
+                $(
+                    #[doc = concat!("`", $module, ".", stringify!($attribute), "`")]
+                    pub static $attribute: super::Name =
+                        super::Name { module: $module, attribute: stringify!($attribute), value: super::PyOnceLock::new() };
+                )+
+            }
+        )+
+
+        /// Returns the module and the attribute of each name.
+        #[pyfunction]
+        pub fn _called_names() -> Vec<(&'static str, &'static str)> {
+            vec![$($(($module, stringify!($attribute))),+),+]
+        }
+    };
+}
+
+names! {
+    advice = "strandline._advice": missing;
+    arguments = "strandline._arguments": ArgumentError;
+    closing = "strandline._closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
+        watch_exit;
+    differences = "strandline.differences": Differences;
+    errors = "strandline.errors": BufferExhaustedError, ClosedError, ForkedError, KafkaError, NoOffsetForPartitionError,
+        SchemaRegistryError, TlsError, _BY_CODE;
+    extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
+    frames = "strandline._sending.frames": exported;
+    group = "strandline.group": Group;
+    html = "strandline._html": cluster, console, message, topic;
+    loops = "strandline._workers.loops": Loop, advise, warn;
+    metrics = "strandline.metrics": Metrics;
+    objects = "strandline._sending.objects": plain;
+    pipeline = "strandline.pipeline": Pipeline;
+    process = "strandline._workers.process": process, process_later;
+    queue = "strandline.queue": AsyncQueue, Queue;
+    requests = "strandline.requests": Requests;
+    scan = "strandline.scan": Committed, Scan, _left_out;
+    stream = "strandline.stream": Stream;
+    types = "strandline.types": Acl, Broker, BrokerLoad, ClusterDescription, CommittedOffset, ConfigEntry,
+        DelegationToken, Diagnosis, Finding, GroupDescription, GroupListing, GroupMember, JobCounts, LogDir, Move,
+        MovePlan, MoveProgress, OffsetAndTimestamp, PartitionDescription, PartitionStatus, Quota, Reassignment,
+        Redriven, ReplicaSize, SentPartition, SentTable, TimeSpan, TopicDescription, TopicPartition, TopicStatus,
+        TransactionDescription, TransactionListing, User;
+}
