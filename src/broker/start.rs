@@ -142,6 +142,7 @@ impl Broker {
                     may_vote: listener::has_role(&properties, "controller")
                         || options.voters.iter().any(|voter| voter.id == node_id),
                     itself: listener::names_itself_alone(&properties).map_err(OpenError::Unsupported)?,
+                    cache_budget: u64::try_from(properties.get(key::LOG_PAGE_CACHE_BYTES)).ok(),
                     now: clock.now(),
                 };
                 blocking(move || opening.open_dir(&dirs, file_system))
@@ -381,6 +382,7 @@ struct Opening {
     may_vote: bool,
     /// This node's own address, if it is its only bootstrap server.
     itself: Option<(String, u16)>,
+    cache_budget: Option<u64>,
     now: Timestamp,
 }
 
@@ -391,12 +393,12 @@ impl Opening {
         dirs: &[String],
         file_system: Arc<dyn FileSystem>,
     ) -> Result<(LogDir, MetaProperties), OpenError> {
-        let Opening { node_id, cluster_id, alone, may_vote, itself, now } = self;
+        let Opening { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
         let [dir] = dirs else {
             let sentence = format!("log.dirs has {} folders: it must have exactly one", dirs.len());
             return Err(OpenError::Unsupported(sentence));
         };
-        let handles = Handles::of_process(file_system, MAX_OPEN_FILES);
+        let handles = Handles::of_process(file_system, MAX_OPEN_FILES).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
         let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {

@@ -262,6 +262,9 @@ keys! {
     TELEMETRY_MAX_BYTES: Bytes = "telemetry.max.bytes", (MIB), AtLeast(1), Low, Honoured;
     /// Default of the topics' `min.insync.replicas`.
     MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), High, Honoured, ClusterWide;
+    /// How many of the bytes that the broker has written last stay in the page cache. It drops earlier ones once they are on
+    /// the disk and their readers have passed them. Only Strandline has this key, and only on Linux does it have an effect.
+    LOG_PAGE_CACHE_BYTES: LongBytes = "log.page.cache.bytes", (1 << 30), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured;
     /// Default of the topics' `preallocate`.
     LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, Support::NotYet, ClusterWide;
     /// Default of the topics' `retention.bytes`.

@@ -321,7 +321,8 @@ impl Log {
             StorageError::io("appending to", &segment.path())(failure.source)
         })?;
 
-        let mut position = segment.size();
+        let start = segment.size();
+        let mut position = start;
         if position == 0 {
             self.active.first_timestamp = Some(planned[0].max_timestamp);
         }
@@ -347,6 +348,7 @@ impl Log {
         segment.publish(position);
         self.publish();
         self.reserve_next_segment(now);
+        self.count_appended(&segment, start);
         // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file
         // is not synced, because recovery also finds the epoch in the batches.
         let _ = self.epochs.flush(self.handles.fs().as_ref(), &self.dir, Durability::Lazy);

@@ -33,6 +33,7 @@ mod writeback;
 use std::any::Any;
 use std::fmt;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -105,6 +106,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Makes a new file in the background. It has the name only when it has space for `len` bytes, and never if there is
     /// too little space. Not all systems can do that.
     fn reserve(&self, _path: &Path, _len: u64) {}
+    /// Lets the system forget, in the background, the cached pages of a range that are on the disk and not mapped. Not all
+    /// systems can do that.
+    fn drop_pages(&self, _path: PathBuf, _bytes: Range<u64>) {}
     /// Unlinks a file. Handles and maps of the file stay valid.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a folder with its content.

@@ -21,6 +21,7 @@
 
 mod append;
 mod as_of;
+mod cache;
 pub mod checkpoint;
 mod compact;
 mod config;

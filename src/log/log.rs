@@ -15,6 +15,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
+use super::cache::Readers;
 use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::handles::Handles;
@@ -85,6 +86,7 @@ pub(super) struct Shared {
     pub(super) view: RwLock<View>,
     /// Aborted transactions, by the offset of their marker.
     pub(super) aborted: RwLock<Vec<AbortedTxn>>,
+    pub(super) readers: Arc<Readers>,
 }
 
 /// A consistent view of the log.

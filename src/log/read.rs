@@ -110,6 +110,7 @@ impl LogReader {
             let (log_start_offset, log_end_offset) = (view.log_start, view.log_end);
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset });
         }
+        self.shared.readers.read_at(offset);
         let found = |(records, has_more)| LogRead {
             records,
             has_more,

@@ -189,7 +189,8 @@ impl Looking<'_> {
             last_stable: producers.states.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: None,
         };
-        let shared = Shared { view: RwLock::new(view), aborted: RwLock::new(producers.aborted) };
+        let shared =
+            Shared { view: RwLock::new(view), aborted: RwLock::new(producers.aborted), readers: Arc::default() };
         Ok(FoundLog { reader: LogReader { shared: Arc::new(shared) }, report: self.report })
     }
 

@@ -134,7 +134,7 @@ impl Opening {
             last_stable: producers.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
-        let shared = Shared { view: RwLock::new(view), aborted: RwLock::new(aborted) };
+        let shared = Shared { view: RwLock::new(view), aborted: RwLock::new(aborted), readers: Arc::default() };
         Ok(Log {
             partition,
             dir,

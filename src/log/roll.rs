@@ -229,6 +229,7 @@ impl Log {
             let is_safe = self.recovery_point >= base_offset;
             let durability = if is_safe { Durability::Synced } else { Durability::Lazy };
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
+            self.count_rest(&old);
         }
         self.segments.push(Arc::new(segment));
         self.active = Active { since_index: 0, first_timestamp: None, created: now, reserved: false };

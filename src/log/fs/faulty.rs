@@ -221,6 +221,10 @@ impl FileSystem for FaultyFs {
         self.under.link(file, name)
     }
 
+    fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
+        self.under.drop_pages(path, bytes);
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.faults.check(path, Act::Keeps)?;
         self.under.remove_file(path)

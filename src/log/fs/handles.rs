@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::real::open_files_limit;
 use super::{File, Kept, Map, OpenMode, SharedFs};
+use crate::cache::Budget;
 
 /// The default limit of open files. It is low because a notebook's process may only be allowed 1,024 in total.
 pub const DEFAULT_LIMIT: usize = 512;
@@ -40,6 +41,7 @@ struct Pool {
     tick: AtomicU64,
     known: Mutex<Vec<Weak<Handle>>>,
     removed: Mutex<Vec<Removed>>,
+    budget: Mutex<Budget>,
 }
 
 /// A file that was unlinked while slices of its maps were in use.
@@ -76,7 +78,20 @@ impl Handles {
         let known = Mutex::new(Vec::new());
         let removed = Mutex::new(Vec::new());
         let (open, tick) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Handles { pool: Arc::new(Pool { fs, limit, is_of_process, open, tick, known, removed }) }
+        Handles {
+            pool: Arc::new(Pool { fs, limit, is_of_process, open, tick, known, removed, budget: Mutex::default() }),
+        }
+    }
+
+    /// Limits how many of the bytes that are appended to the logs of this pool stay cached. `None` is no limit.
+    #[must_use]
+    pub fn with_cache_budget(self, bytes: Option<u64>) -> Handles {
+        self.pool.budget.lock().limit = bytes;
+        self
+    }
+
+    pub(crate) fn budget(&self) -> &Mutex<Budget> {
+        &self.pool.budget
     }
 
     /// The file system of the files.

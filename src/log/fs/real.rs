@@ -7,6 +7,7 @@ mod windows;
 
 use std::fs;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
-use super::writeback::Writeback;
+use super::writeback::{self, Writeback};
 use super::{Entry, File, FileLock, FileSystem, Map, OpenMode, SharedFs, Stat, Volume, holder_text};
 
 /// Returns how many files and sockets this process may have open now; `None` without a limit.
@@ -105,6 +106,10 @@ impl FileSystem for RealFs {
         let path = path.to_owned();
         // Without a thread, the file gets its space while it grows.
         let _ = std::thread::Builder::new().name("reserve".to_owned()).spawn(move || system::reserve(&path, len));
+    }
+
+    fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {
+        writeback::drop_pages(path, bytes);
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

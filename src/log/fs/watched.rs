@@ -87,6 +87,10 @@ impl FileSystem for WatchedFs {
         self.under.reserve(path, len);
     }
 
+    fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
+        self.under.drop_pages(path, bytes);
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.watch(path, self.under.remove_file(path))
     }

@@ -1,10 +1,11 @@
-//! Lets the system write a growing file to the disk in small steps.
+//! Lets the system write a growing file to the disk in small steps, and forget pages that are written.
 //!
 //! Linux begins by itself when a tenth of the memory waits to be written, and then writes all of it at once. Meanwhile
 //! appends wait: at 150 MB/s for up to 1.3 s, with small steps for 0.04 s. No cost in throughput was measured.
 
 use std::fs;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,13 +15,16 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 const STEP: u64 = 4 << 20;
 const PAGE: u64 = 4096;
 /// How many steps may wait for the disk. Later ones are left to the system.
-const MAX_WAITING: usize = 64;
+const MAX_WAITING: usize = 128;
 
 /// How far a file was handed to the disk.
 #[derive(Debug, Default)]
 pub(super) struct Writeback(AtomicU64);
 
-type Step = (Arc<fs::File>, Range<u64>);
+enum Step {
+    Write(Arc<fs::File>, Range<u64>),
+    Drop(PathBuf, Range<u64>),
+}
 
 impl Writeback {
     /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
@@ -30,7 +34,7 @@ impl Writeback {
             && let Some(step) = self.next(end)
         {
             let start = step.start;
-            if queue().is_none_or(|queue| queue.try_send((file.clone(), step)).is_err()) {
+            if queue().is_none_or(|queue| queue.try_send(Step::Write(file.clone(), step)).is_err()) {
                 self.0.store(start, Ordering::Relaxed);
             }
         }
@@ -47,12 +51,28 @@ impl Writeback {
     }
 }
 
+/// Drops the cached pages of a range after the steps that wait already. If too many wait, the pages stay.
+pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
+    if cfg!(target_os = "linux")
+        && let Some(queue) = queue()
+    {
+        let _ = queue.try_send(Step::Drop(path, bytes));
+    }
+}
+
 /// Returns the queue of the thread that waits for the disk; `None` if the thread cannot be started.
 fn queue() -> Option<&'static SyncSender<Step>> {
     static QUEUE: OnceLock<Option<SyncSender<Step>>> = OnceLock::new();
     let start = || {
         let (sender, steps) = sync_channel::<Step>(MAX_WAITING);
-        let run = move || steps.iter().for_each(|(file, step)| start_to_write(&file, &step));
+        let run = move || {
+            for step in steps {
+                match step {
+                    Step::Write(file, bytes) => start_to_write(&file, &bytes),
+                    Step::Drop(path, bytes) => forget(&path, &bytes),
+                }
+            }
+        };
         std::thread::Builder::new().name("writeback".to_owned()).spawn(run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
@@ -68,6 +88,18 @@ fn start_to_write(file: &fs::File, step: &Range<u64>) {
     // A file system without this call writes the pages later. Errors of the disk are reported when the file is synced.
     let _ = result;
 }
+
+/// Does not wait for pages that are still being written: that wait would take the disk's errors away from the next sync.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn forget(path: &Path, bytes: &Range<u64>) {
+    // The segment may be deleted, and then its pages are free already.
+    if let (Ok(file), len @ Some(_)) = (fs::File::open(path), std::num::NonZeroU64::new(bytes.end - bytes.start)) {
+        let _ = rustix::fs::fadvise(&file, bytes.start, len, rustix::fs::Advice::DontNeed);
+    }
+}
+
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+fn forget(_path: &Path, _bytes: &Range<u64>) {}
 
 /// Other systems have no such call.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]

@@ -1,0 +1,195 @@
+//! A broker's budget for the pages that it has written and that the system keeps cached.
+//!
+//! The system keeps each written page until memory is short, so each append needs new pages. In a virtual machine a new
+//! page comes from the host, and costs several times the append itself. Pages that are dropped are used again.
+//!
+//! The bytes that were written last stay cached, up to the budget. Earlier ones are dropped once the readers of their log
+//! have passed them. Followers are readers too. A reader counts until the broker has written a quarter to a half of
+//! the budget since its last read.
+//!
+//! Dropping is advice to the system, which keeps pages that are mapped or not yet on the disk. It changes no byte of any
+//! file, and another thread does it.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use parking_lot::Mutex;
+use strandline_common::ids::Offset;
+
+use super::log::Log;
+use super::segment::Segment;
+
+/// How many bytes of a segment are counted and dropped at a time. It is a multiple of the largest page.
+const STEP: u64 = 4 << 20;
+/// The least number of bytes in a period, so that readers count also with a small budget.
+const MIN_PERIOD: u64 = 16 * STEP;
+/// How many parts that wait for a reader are checked again at each step.
+const CHECKED_AGAIN: usize = 16;
+
+/// Where the readers of one log are.
+#[derive(Debug)]
+pub(crate) struct Readers {
+    /// The lowest offset that was read in the current period.
+    lowest: AtomicI64,
+    /// The current period, and the lowest offset that was read in the one before it.
+    before: Mutex<(u64, Offset)>,
+}
+
+impl Default for Readers {
+    fn default() -> Readers {
+        Readers { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
+    }
+}
+
+impl Readers {
+    /// Records a read that begins at `offset`.
+    pub(crate) fn read_at(&self, offset: Offset) {
+        self.lowest.fetch_min(offset, Ordering::Relaxed);
+    }
+
+    /// Returns the offset of the slowest reader that still counts in `period`.
+    fn slowest(&self, period: u64) -> Offset {
+        let mut before = self.before.lock();
+        if before.0 != period {
+            *before = (period, self.lowest.swap(Offset::MAX, Ordering::Relaxed));
+        }
+        before.1.min(self.lowest.load(Ordering::Relaxed))
+    }
+}
+
+/// A written part of a segment.
+#[derive(Debug)]
+struct Part {
+    path: PathBuf,
+    bytes: Range<u64>,
+    /// An offset after its last record.
+    end: Offset,
+    readers: Arc<Readers>,
+}
+
+/// Decides which written parts are dropped. A state machine without I/O.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// How many bytes stay cached; `None` for all.
+    pub(crate) limit: Option<u64>,
+    /// How many bytes were ever counted.
+    written: u64,
+    /// The parts within the budget, the oldest first, and their size.
+    fresh: VecDeque<Part>,
+    fresh_bytes: u64,
+    /// Older parts that a reader has not passed yet.
+    waiting: VecDeque<Part>,
+}
+
+impl Budget {
+    /// Counts a part, and returns those that are to be dropped.
+    fn add(&mut self, part: Part) -> Vec<Part> {
+        let Some(limit) = self.limit else { return Vec::new() };
+        let size = part.bytes.end - part.bytes.start;
+        (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
+        self.fresh.push_back(part);
+        let mut due: Vec<Part> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
+        while self.fresh_bytes > limit
+            && let Some(oldest) = self.fresh.pop_front()
+        {
+            self.fresh_bytes -= oldest.bytes.end - oldest.bytes.start;
+            due.push(oldest);
+        }
+        let period = self.written / MIN_PERIOD.max(limit / 4);
+        self.waiting.extend(due.extract_if(.., |part| part.readers.slowest(period) < part.end));
+        due
+    }
+}
+
+impl Log {
+    /// Counts the steps that an append to `segment` has completed. The append began at the position `start`.
+    pub(super) fn count_appended(&self, segment: &Segment, start: u64) {
+        self.count(segment, start / STEP * STEP..segment.size() / STEP * STEP);
+    }
+
+    /// Counts the last, incomplete step of a segment that is closed.
+    pub(super) fn count_rest(&self, segment: &Segment) {
+        self.count(segment, segment.size() / STEP * STEP..segment.size());
+    }
+
+    fn count(&self, segment: &Segment, bytes: Range<u64>) {
+        if bytes.is_empty() {
+            return;
+        }
+        let part = Part { path: segment.path(), bytes, end: self.log_end, readers: Arc::clone(&self.shared.readers) };
+        let due = self.handles.budget().lock().add(part);
+        due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 64 * STEP;
+
+    /// A log whose step `n` has the one offset `n`.
+    #[derive(Default)]
+    struct Writer {
+        readers: Arc<Readers>,
+        end: Offset,
+    }
+
+    impl Writer {
+        /// Writes a step, and returns the offsets that are dropped.
+        fn write(&mut self, budget: &mut Budget) -> Vec<Offset> {
+            self.end += 1;
+            let part = Part { path: PathBuf::new(), bytes: 0..STEP, end: self.end, readers: self.readers.clone() };
+            budget.add(part).iter().map(|part| part.end - 1).collect()
+        }
+    }
+
+    fn limited() -> Budget {
+        Budget { limit: Some(LIMIT), ..Budget::default() }
+    }
+
+    #[test]
+    fn all_but_the_last_bytes_are_dropped_also_with_a_reader_at_the_end() {
+        let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
+        for _ in 0..1000 {
+            log.readers.read_at(log.end);
+            dropped.extend(log.write(&mut budget));
+        }
+        dropped.sort_unstable();
+        assert_eq!(dropped, (0..1000 - 64).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn nothing_is_dropped_before_a_slow_reader_has_passed_it_or_has_left() {
+        let (mut budget, mut log, mut dropped) = (limited(), Writer::default(), Vec::new());
+        for step in 0..1000 {
+            log.readers.read_at(step / 2);
+            dropped.extend(log.write(&mut budget));
+            assert!(dropped.iter().all(|offset| *offset < step / 2), "{step}: {dropped:?}");
+        }
+        assert!(dropped.len() > 400, "{}", dropped.len());
+        (0..200).for_each(|_| dropped.extend(log.write(&mut budget)));
+        assert_eq!(dropped.len(), 1200 - 64);
+    }
+
+    #[test]
+    fn a_slow_reader_takes_nothing_of_the_budget_of_other_logs() {
+        let (mut budget, mut read, mut other) = (limited(), Writer::default(), Writer::default());
+        for _ in 0..500 {
+            read.readers.read_at(0);
+            let dropped = [read.write(&mut budget), other.write(&mut budget)].concat();
+            assert!(dropped.iter().all(|offset| other.end - offset > 31), "{dropped:?} at {}", other.end);
+        }
+        assert_eq!((budget.fresh.len(), budget.waiting.len()), (64, 500 - 32));
+    }
+
+    #[test]
+    fn without_a_limit_nothing_is_dropped_or_remembered() {
+        let (mut budget, mut log) = (Budget::default(), Writer::default());
+        assert!((0..1000).all(|_| log.write(&mut budget).is_empty()));
+        assert!(budget.fresh.is_empty());
+    }
+}
