@@ -102,13 +102,16 @@ class Polled(list[Any]):
     """The messages of a poll. A loop that stops before the last one has left work undone, whatever has stopped it."""
 
     __slots__ = ("_loops",)
-    _loops: list[Iterator[Any]]
+    # The last loop, and the `LoopWatch` of the client.
+    _loops: tuple[list[Iterator[Any]], Any]
 
     def __iter__(self) -> Iterator[Any]:
         """Begin a loop. Only the last one counts, because an earlier one may only have logged the messages."""
         loop = super().__iter__()
-        if (loops := getattr(self, "_loops", None)) is not None:
+        if hasattr(self, "_loops"):
+            loops, watch = self._loops
             loops[:] = [loop]
+            loop = watch.watch(loop)
         return loop
 
     def __reduce__(self) -> tuple[Any, ...]:

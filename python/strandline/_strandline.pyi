@@ -1,7 +1,17 @@
 """The types of the extension module from `src/python`, with its docstrings. Tests compare both with the built module."""
 
 from asyncio import AbstractEventLoop
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from collections.abc import Set as AbstractSet
 from contextvars import Context
 from datetime import date as _date
@@ -2776,7 +2786,7 @@ class Consumer(_Consumers):
         NoOffsetForPartitionError
             If there is no offset to start from, and `auto_offset_reset="none"`.
         """
-    def __iter__(self) -> Self: ...
+    def __iter__(self) -> Iterator[Message]: ...
     def __next__(self) -> Message: ...
     def process(
         self,
@@ -2909,7 +2919,7 @@ class AsyncConsumer(_Consumers):
         max_records, timeout
             As in `Consumer.poll`, with the same result and errors.
         """
-    def __aiter__(self) -> Self: ...
+    def __aiter__(self) -> AsyncIterator[Message]: ...
     def __anext__(self) -> _Later[Message]: ...
     def process(
         self,
@@ -4643,6 +4653,8 @@ class NativeScan:
 @final
 class NativeStream:
     """A followed topic; the native part of `strandline.Stream`."""
+    def watch(self, batches: Iterator[Any]) -> Iterator[Any]:
+        """Return the iterator for one loop over `batches`."""
     @property
     def topic(self) -> str:
         """The topic's name."""

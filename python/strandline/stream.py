@@ -174,9 +174,9 @@ class Stream:
         """Call `on_revoke`, leave the group and close all connections; a second call does nothing."""
         self._native.close()
 
-    def __iter__(self) -> Self:
-        """Return the stream itself."""
-        return self
+    def __iter__(self) -> Iterator[pyarrow.RecordBatch]:
+        """Begin a loop over the batches."""
+        return self._native.watch(self)
 
     def __next__(self) -> pyarrow.RecordBatch:
         """Wait for the next batch."""

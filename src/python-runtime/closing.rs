@@ -16,6 +16,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
 use strandline_python_names as names;
 
+use crate::loops::LoopWatch;
+
 /// The time that an object has beyond its limit, to report what it could not do.
 const GRACE: Duration = Duration::from_millis(500);
 
@@ -67,6 +69,8 @@ pub struct Taker {
     /// The loops over the list of the last poll, which count only if no message was taken since.
     loops: Mutex<Option<Py<PyList>>>,
     has_polled: AtomicBool,
+    /// Gives each loop over the messages its iterator.
+    pub watch: LoopWatch,
 }
 
 impl Taker {
@@ -75,6 +79,7 @@ impl Taker {
     pub fn note_thread(&self) {
         self.thread.store(this_thread(), Ordering::Relaxed);
         self.has_polled.store(false, Ordering::Relaxed);
+        self.watch.clear();
     }
 
     /// Returns the result of a poll: a list of these messages that notes the loops over it.
@@ -84,7 +89,7 @@ impl Taker {
             return Ok(messages.unbind());
         }
         let (polled, loops) = (names::closing::Polled.call(py, (messages,))?, PyList::empty(py));
-        polled.setattr(pyo3::intern!(py, "_loops"), &loops)?;
+        polled.setattr(pyo3::intern!(py, "_loops"), (&loops, self.watch.clone()))?;
         // The former object is dropped after the lock is released.
         let _former = self.loops.lock().replace(loops.unbind());
         self.has_polled.store(true, Ordering::Relaxed);
@@ -102,6 +107,9 @@ impl Taker {
 
     /// Returns whether this end shows that the taker has finished its messages.
     pub fn has_finished(&self, py: Python<'_>, ending: Ending) -> PyResult<bool> {
+        if self.watch.has_raised() {
+            return Ok(false);
+        }
         let loops = self.loops.lock().as_ref().map(|loops| loops.clone_ref(py));
         if let Some(loops) = loops.filter(|_| self.has_polled.load(Ordering::Relaxed))
             && names::closing::has_stopped_early.call(py, (loops,))?.is_truthy()?

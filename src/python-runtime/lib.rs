@@ -22,6 +22,7 @@ pub mod errors;
 pub mod handlers;
 pub mod kinds;
 pub mod log;
+pub mod loops;
 pub mod objects;
 pub mod signals;
 pub mod tokens;

@@ -14,6 +14,7 @@ use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::types::PyIterator;
 use pyo3::types::{PyCapsule, PyList};
 use strandline_arrow::follow::{Follow, MAX_WAIT};
 use strandline_arrow::{Binary, Column, ScanError, ScanParts, Shape};
@@ -25,6 +26,7 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
 use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
+use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
 use strandline_python_source::Source;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -335,6 +337,11 @@ impl NativeStream {
         let inner = self.inner.get()?;
         let Ok(follow) = inner.follow.try_lock() else { return Ok(None) };
         types::partitions(py, &follow.assignment()).map(Some)
+    }
+
+    /// Return the iterator for one loop over `batches`.
+    fn watch(&self, batches: Py<PyIterator>) -> PyResult<Loop> {
+        Ok(self.inner.get()?.taker.watch.watch(batches))
     }
 
     /// Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to

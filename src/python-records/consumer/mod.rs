@@ -34,6 +34,7 @@ use strandline_network::offsets::{CommittedOffset, Committer, EARLIEST, LATEST};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::{Ending, Taker};
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::loops::{AsyncLoop, Loop};
 use strandline_python_runtime::types::{Named, Partitions};
 use strandline_python_runtime::{Home, arg, convert, errors, kinds, types};
 use strandline_python_source::Source;
@@ -536,10 +537,8 @@ faces! {
             reading::poll(py, self.0.inner()?, shared::most(max_records)?, convert::timeout(timeout)?)
         }
 
-        fn __iter__(slf: Py<Self>) -> PyResult<Py<Self>> {
-            slf.get().0.inner()?.check_not_processing()?;
-            slf.get().0.inner()?.ends.lock().at.clear();
-            Ok(slf)
+        fn __iter__(slf: &Bound<'_, Self>) -> PyResult<Loop> {
+            Ok(slf.get().0.inner()?.begin_loop()?.watch(slf.as_any().clone().cast_into()?.unbind()))
         }
 
         #[inline]
@@ -593,10 +592,8 @@ faces! {
             later("AsyncConsumer.poll", slf, most, Some(timeout))
         }
 
-        fn __aiter__(slf: Py<Self>) -> PyResult<Py<Self>> {
-            slf.get().0.inner()?.check_not_processing()?;
-            slf.get().0.inner()?.ends.lock().at.clear();
-            Ok(slf)
+        fn __aiter__(slf: &Bound<'_, Self>) -> PyResult<AsyncLoop> {
+            Ok(slf.get().0.inner()?.begin_loop()?.watch_async(slf.as_any().clone().unbind()))
         }
 
         fn __anext__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {

@@ -17,6 +17,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::Running;
 use strandline_python_runtime::call::faces;
 use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::loops::LoopWatch;
 use strandline_python_runtime::types::Named;
 use strandline_python_runtime::{arg, convert, errors, types};
 
@@ -72,6 +73,13 @@ impl Inner {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Prepares a loop over the messages, which reads up to the current ends with `stop_at_end`.
+    pub(crate) fn begin_loop(&self) -> PyResult<&LoopWatch> {
+        self.check_not_processing()?;
+        self.ends.lock().at.clear();
+        Ok(&self.taker.watch)
     }
 
     /// Returns the processor, if `process` is running.

@@ -22,6 +22,7 @@ use strandline_client::queue::Decision;
 use strandline_python_names as names;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors;
+use strandline_python_runtime::loops::has_raised;
 
 use super::NativeQueue;
 use super::job::{Job, after_error};
@@ -213,14 +214,6 @@ impl Drop for LoopEntry {
             Python::try_attach(|py| if has_raised(py) { self.current().end() } else { self.current().leave(py) });
         }
     }
-}
-
-/// Returns whether an exception leaves a loop. The end of a generator is none: its caller may still work on the job.
-fn has_raised(py: Python<'_>) -> bool {
-    let Some(error) = PyErr::take(py) else { return false };
-    let has_raised = !error.is_instance_of::<PyGeneratorExit>(py);
-    error.restore(py);
-    has_raised
 }
 
 /// The iterator of `Queue`.

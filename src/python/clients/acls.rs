@@ -5,7 +5,6 @@ use pyo3::prelude::*;
 use strandline_protocol::acl::{Acl, AclFilter, NameFilter};
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::types;
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};

@@ -8,7 +8,7 @@ use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces};
-use strandline_python_runtime::{arg, convert, types};
+use strandline_python_runtime::{arg, convert};
 use strandline_python_source::time::LAST;
 use strandline_security::Secret;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use strandline_admin::doctor::{Question, examine};
 use strandline_python_names as names;
+use strandline_python_runtime::arg;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::{arg, types};
 use strandline_python_source::Source;
 
 use crate::clients::admin::{Admin, AsyncAdmin};

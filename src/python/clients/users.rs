@@ -9,7 +9,7 @@ use strandline_admin::quotas::QuotaEntity;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::kinds::Config;
-use strandline_python_runtime::{arg, errors, kinds, types};
+use strandline_python_runtime::{arg, errors, kinds};
 use strandline_security::Secret;
 use strandline_security::sasl::Mechanism;
 

@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
+import itertools
 import os
 import pickle
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
@@ -152,7 +153,38 @@ def test_a_poll_is_finished_only_if_its_loop_has_come_to_its_end(
     assert committed(cluster, ten) == expected
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="a task does not know that it has caught a cancellation")
+@pytest.mark.parametrize("error", [ConnectionError, KeyboardInterrupt])
+@pytest.mark.parametrize(
+    ("messages", "expected"),
+    [
+        (lambda consumer: consumer, 3),
+        (enumerate, 3),
+        (lambda consumer: itertools.islice(consumer, 4), 3),
+        (lambda consumer: consumer.poll(4, timeout=None), 0),
+    ],
+    ids=["plain", "enumerate", "islice", "poll"],
+)
+def test_an_exception_that_leaves_the_loop_counts_although_it_is_caught(
+    cluster: sl.Cluster, ten: sl.Topic, messages: Callable[..., Iterable[object]], expected: int, error: type[Exception]
+) -> None:
+    consumer, offsets = cluster.consumer(ten.name, group_id=ten.name, **EARLY), itertools.count()
+    with contextlib.suppress(error):
+        for _ in messages(consumer):
+            if next(offsets) == 3:
+                raise error
+    consumer.close()
+    assert committed(cluster, ten) == expected
+
+
+def test_a_caught_exception_leaves_the_batch_of_a_stream_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+    stream = ten.stream(group_id=ten.name, start="earliest", batch_rows=1)
+    with stream, contextlib.suppress(ConnectionError):
+        for batch in stream:
+            if batch["offset"][0].as_py() == 3:
+                raise ConnectionError
+    assert committed(cluster, ten) == 3
+
+
 def test_a_cancellation_that_is_caught_leaves_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
     async def work() -> None:
         async with cluster.async_consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
