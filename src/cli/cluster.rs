@@ -79,8 +79,10 @@ impl Cluster {
         };
         connect::run(async |connector| {
             let mut admin = Admin::new(connector.clone(), &values)?;
-            // An unreachable cluster is reported at once, not after default.api.timeout.ms.
-            admin.network().any().await?;
+            // An unreachable cluster is reported at once, not after default.api.timeout.ms, unless it may be starting.
+            if !matches!(self.action, Action::Status { wait: true }) {
+                admin.network().any().await?;
+            }
             if self.bootstrap_controller.is_some()
                 && let Some((host, port)) = admin.active_controller().await?
             {
