@@ -138,12 +138,12 @@ enum Ended {
     Unread,
 }
 
-/// Serves one connection until it ends.
+/// Serves one connection until it ends. An idle connection keeps this future, so its rare and large parts are boxed.
 pub(super) async fn serve(mut session: Session, stream: BoxStream, peer: SocketAddr) {
     let mut identity = Identity { user: None, logins: session.security.logins.clone() };
     let mut stream = match &session.security.tls {
         None => stream,
-        Some(tls) => match shake_hands(tls, stream, peer, &session.name, Line::of(&session)).await {
+        Some(tls) => match Box::pin(shake_hands(tls, stream, peer, &session.name, Line::of(&session))).await {
             Some((stream, user)) => {
                 identity.user = user;
                 stream
@@ -263,13 +263,13 @@ async fn converse(session: &mut Session, connection: &Arc<Connection>, stream: &
         }
     }
     // No new requests are read, but those in progress still get their responses.
-    let drain = async {
+    let drain = Box::pin(async {
         while !slots.is_empty() {
             let reply = next_reply(&mut slots).await;
             line.answer(stream, reply, &mut slots).await?;
         }
         Ok(())
-    };
+    });
     tokio::select! {
         ended = drain => ended,
         () = clock.sleep(DRAIN) => Ok(()),
@@ -359,7 +359,7 @@ impl<'a> Line<'a> {
             Reply::Mute(None, time) => return Ok(Some(time)),
             Reply::Nothing => return Ok(None),
             Reply::Last(frame, reason) => {
-                self.press(stream, frame, slots).await?;
+                Box::pin(self.press(stream, frame, slots)).await?;
                 return Err(Ended::Refused(reason));
             }
             Reply::Close(reason) => return Err(Ended::Refused(reason)),
@@ -376,7 +376,7 @@ impl<'a> Line<'a> {
         };
         match at_once {
             Poll::Ready(written) => written?,
-            Poll::Pending => self.press(stream, frame, slots).await?,
+            Poll::Pending => Box::pin(self.press(stream, frame, slots)).await?,
         }
         Ok(mute)
     }

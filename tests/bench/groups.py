@@ -161,6 +161,10 @@ def stable(bootstrap: str, topic: str, count: int) -> dict[str, float]:
         crowd.add(Member("crowd", topic))
     partitions = 10 * count
     joined = settle(partitions, crowd.members)
+    # Both brokers compute at most one assignment a second, which would punish the one whose group was stable sooner.
+    rested = time.monotonic() + 1.5
+    while time.monotonic() < rested:
+        crowd.turn(rested)
     leaver, *others = crowd.members
     leaver.leaves = True
     crowd.due = [(0.0 if number == 0 else at, number) for at, number in crowd.due]
