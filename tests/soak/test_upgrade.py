@@ -4,7 +4,6 @@
 the first node also goes back once, and each mix of releases loses its controller.
 """
 
-import os
 import random
 import threading
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ import pytest
 
 import strandline as sl
 from support import chaos
-from support.brokers import Missing
+from support.brokers import released_binary
 from support.nodes import Nodes, Ours
 from support.soak import IS_SOAK
 from support.traffic import LOAD, traffic
@@ -35,11 +34,7 @@ class Released(Ours):
 
     def program(self) -> str:
         """Return the program that it runs next."""
-        if self.is_upgraded:
-            return super().program()
-        if not (released := os.environ.get("STRANDLINE_RELEASED_BIN")):
-            raise Missing("STRANDLINE_RELEASED_BIN is not set: `make test-peers` builds the last release")
-        return released
+        return super().program() if self.is_upgraded else str(released_binary())
 
 
 @contextmanager

@@ -202,6 +202,13 @@ def start_kafka(
     return broker
 
 
+def released_binary() -> Path:
+    """Return the program of the last release."""
+    if not (released := os.environ.get("STRANDLINE_RELEASED_BIN")):
+        raise Missing("STRANDLINE_RELEASED_BIN is not set: `make test-peers` builds the last release")
+    return Path(released)
+
+
 def strandline_binary() -> Path:
     """Return our binary: `$STRANDLINE_BIN`, the newest under `target/`, or the virtual environment's."""
     if named := os.environ.get("STRANDLINE_BIN"):

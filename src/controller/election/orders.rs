@@ -244,7 +244,8 @@ fn explore(first: World) -> Result<usize, String> {
 
 #[test]
 fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
-    // With all three as candidates at once, the search does not end within minutes.
+    // Nodes 0 and 1 begin alike, so these are all pairs. With all three as candidates at once, the search
+    // does not end within minutes.
     for candidates in [[0, 1], [1, 2]] {
         assert_eq!(explore(World::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
     }

@@ -19,8 +19,7 @@ from pyiceberg.table import StaticTable
 
 import strandline as sl
 from support import ROOT
-from support.brokers import free_port, read_line, strandline_binary, tail
-from support.soak import IS_SOAK
+from support.brokers import free_port, read_line, released_binary, strandline_binary, tail
 from support.waiting import until
 
 pytestmark = [pytest.mark.peer, pytest.mark.soak]
@@ -56,9 +55,10 @@ def commands(heading: str) -> list[str]:
 class Operator:
     """Types commands, and waits for what a person at the terminals would wait for."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.variables = {**os.environ, "PATH": f"{strandline_binary().parent}:{os.environ['PATH']}"}
+    def __init__(self, folder: Path, host: str) -> None:
+        self.folder, self.host = folder, host
+        self.variables = {**os.environ, "PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
+        (folder / "bin").mkdir()
         self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
@@ -72,10 +72,16 @@ class Operator:
             ports = [*ports, port] if port == ports[-1] + 1 else [port]
         return ports
 
+    def install(self, program: Path) -> None:
+        """Make this the `strandline` of later commands."""
+        (self.folder / "bin/strandline").unlink(missing_ok=True)
+        (self.folder / "bin/strandline").symlink_to(program)
+
     def run(self, *lines: str) -> None:
         """Run commands in their order. A node that is started keeps running."""
         for line in lines:
-            command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line).replace("localhost", HOST)
+            command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line)
+            command = command.replace("localhost", self.host)
             if command.startswith("strandline serve"):
                 self.serve(command)
                 continue
@@ -114,16 +120,20 @@ class Operator:
 
     def until_ready(self) -> None:
         while self.starting:
-            assert f"is ready at {HOST}:" in read_line(self.starting.pop(), 120).decode(), tail(self.folder / "log")
+            line = read_line(self.starting.pop(), 120).decode()
+            assert f"is ready at {self.host}:" in line, tail(self.folder / "log")
 
     def connect(self, user: str) -> sl.Client:
         return sl.connect(config=self.folder / "secure" / f"{user}.properties")
 
 
 @pytest.fixture
-def operator(tmp_path: Path) -> Iterator[Operator]:
+def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operator]:
     """Start the reference deployment, in which alice may write and read the topic `flights`."""
-    operator = Operator(tmp_path)
+    is_released = getattr(request, "param", None) == "released"
+    # The nodes of the last release reach each other only by a name whose address is in the certificates too.
+    operator = Operator(tmp_path, "localhost" if is_released else HOST)
+    operator.install(released_binary() if is_released else strandline_binary())
     (tmp_path / "log").touch()
     (tmp_path / "store").mkdir()
     try:
@@ -188,6 +198,23 @@ def tabled(operator: Operator) -> list[int]:
     return sorted(row["n"] for row in rows)
 
 
+def restart_of(node: int) -> list[str]:
+    return [line.replace("node-1", f"node-{node}") for line in commands("Rolling restarts")]
+
+
+@pytest.mark.parametrize("operator", ["released"], indirect=True)
+def test_an_upgrade_from_the_last_release_keeps_all_acknowledged_records(operator: Operator) -> None:
+    acknowledged: list[int] = []
+    with traffic(operator, acknowledged):
+        until("records are only in the store", lambda: " 0\n" not in operator.output(LOCAL_STARTS))
+        until("the table has records", lambda: tabled(operator))
+        operator.install(strandline_binary())
+        for node in (1, 2, 3):
+            operator.run(*restart_of(node))
+    assert stored(operator) == acknowledged
+    until("the table has all records", lambda: tabled(operator) == acknowledged)
+
+
 def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
 
@@ -204,8 +231,7 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     new = ssl.PEM_cert_to_DER_cert((operator.folder / "certificate.pem").read_text())
     address = (HOST, operator.ports[9094])
     until("node 2 has it", lambda: ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(address)) == new)
-    for node in (1, 2, 3) if IS_SOAK else (2,):
-        follow(*(line.replace("node-1", f"node-{node}") for line in commands("Rolling restarts")))
+    follow(*restart_of(2))
     until("the table has all records", lambda: tabled(operator) == acknowledged)
     before = set(acknowledged)
     follow(*commands("Backups"))

@@ -12,6 +12,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support import wire
 from support.three import KafkaCluster
 from support.topics import create
 from support.waiting import until
@@ -50,6 +51,17 @@ def test_leaders_are_on_all_of_them(client: sl.Client, three: KafkaCluster) -> N
     assert {partition.leader for partition in described.partitions} == {1, 2, 3}
     assert {len(partition.replicas) for partition in described.partitions} == {2}
     assert "6 partitions, 0 records, 0 bytes, replication 2, in sync" in repr(topic)
+
+
+def test_a_topic_takes_records_as_soon_as_it_is_created(client: sl.Client, three: KafkaCluster) -> None:
+    addresses = {broker.id: f"{broker.host}:{broker.port}" for broker in client.admin().describe_cluster().brokers}
+    records = wire.batch([wire.record(0, None, b"first")])
+    for number in range(3):
+        topic = client.create_topic(f"three-new-{number}", PARTITIONS, 2)
+        # These requests are written by hand, because a client would hide a refusal by its retries.
+        for index, partition in enumerate(topic.describe().partitions):
+            request = wire.request(wire.PRODUCE, 7, wire.produce(topic.name, records, partition=index, acks=1))
+            assert wire.produced(wire.ask(addresses[partition.leader], request)) == [[index, 0, 0, False, 0]]
 
 
 def test_a_table_is_sent_scanned_split_and_followed(client: sl.Client, three: KafkaCluster) -> None:

@@ -255,6 +255,22 @@ def test_nodes_log_in_to_each_other(realm: Realm) -> None:
     assert realm.tickets_issued("kafka/127.0.0.2") >= 2
 
 
+def test_a_principal_that_the_keytab_lacks_is_named_at_the_start(realm: Realm, tmp_path: Path) -> None:
+    jaas = realm.jaas("kafka/localhost").replace('principal="kafka/localhost', 'principal="kafka/other')
+    settings = {
+        "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+        "inter.broker.listener.name": "SASL_PLAINTEXT",
+        "log.dirs": tmp_path / "data",
+        "listener.name.sasl_plaintext.gssapi.sasl.jaas.config": jaas,
+    }
+    (file := tmp_path / "server.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))
+    with subprocess.Popen([strandline_binary(), "serve", file], stdout=PIPE, stderr=PIPE, text=True) as node:
+        ready = node.stdout.readline()
+        node.kill()
+        assert ready.startswith("strandline is ready")
+        assert "gives no key of kafka/other" in node.stderr.read()
+
+
 def test_a_node_joins_by_its_host_name(realm: Realm, tmp_path: Path) -> None:
     voter, nodes = f"localhost:{free_port()}", []
     with ExitStack() as stack:
