@@ -1,0 +1,52 @@
+"""A broker keeps only the last of what it has written in the page cache, and no reader notices."""
+
+import ctypes
+import mmap
+import os
+import sys
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.waiting import until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems keep all pages")
+
+MIB = 1 << 20
+
+
+def cached_mib(path: Path) -> list[bool]:
+    """Return for each MiB of a file whether its first page is in the page cache."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) as mapped:
+        pages = (ctypes.c_ubyte * (len(mapped) // mmap.PAGESIZE + 1))()
+        assert ctypes.CDLL(None).mincore(ctypes.byref(ctypes.c_char.from_buffer(mapped)), len(mapped), pages) == 0
+        return [bool(page & 1) for page in pages[:: MIB // mmap.PAGESIZE]]
+
+
+def can_drop_pages(path: Path) -> bool:
+    with path.open("wb", buffering=0) as file:
+        file.write(bytes(MIB))
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    return not cached_mib(path)[0]
+
+
+def test_pages_beyond_the_budget_are_dropped(tmp_path: Path) -> None:
+    if not can_drop_pages(tmp_path / "probe"):
+        pytest.skip("this file system is in memory")
+    values = [bytes([number]) * (MIB // 2) for number in range(64)]
+    with sl.Cluster(tmp_path / "data", log_page_cache_bytes="8MiB") as cluster, cluster.producer() as producer:
+        # The system drops only pages that are on the disk.
+        unread, read = (cluster.create_topic(name, config={"flush.messages": 1}) for name in ("unread", "read"))
+        producer.send(read, values[0]).result()
+        held = pa.table(read.scan())
+        for topic in (read, unread):
+            for value in values:
+                producer.send(topic, value).result()
+        [segment] = (tmp_path / "data").rglob("unread-0/*.log")
+        until("the first pages are dropped", lambda: not any(cached_mib(segment)[:24]))
+        assert all(cached_mib(segment)[24:])
+        assert held["value"].to_pylist() == values[:1]
+        assert unread.scan().to_pyarrow()["value"].to_pylist() == values
