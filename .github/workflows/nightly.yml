@@ -23,7 +23,7 @@ jobs:
           - name: fuzzers
             command: make fuzz FUZZ_SECONDS=300
           - name: optimized wheel
-            command: make test-python WHEEL=pip
+            command: make test-python WHEEL=pip && .venv/bin/python tests/bench/instructions.py
           - name: newest Python
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
@@ -32,7 +32,7 @@ jobs:
           - name: each Python from the oldest on
             command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv
+      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv valgrind
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0

@@ -15,7 +15,7 @@ from cluster_load import PATIENCE, QUIET, Three, create, leader, parts
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from measures import LOAD, Figures, Sizes, measured
-from process import busy_seconds, give_room, raise_file_limit, touch_memory
+from process import busy_seconds, give_room, raise_file_limit
 
 import strandline as sl
 from support.nodes import Nodes
@@ -161,7 +161,6 @@ def catching_up(folder: Path, sizes: Sizes) -> Figures:
 
         behind(sizes.log)
         copied = copy_rate(nodes.all[0].data_dir / "missed-0", folder / "copy")
-        touch_memory(folder / "hole")
         late.spawn()
         worked = busy_seconds()
         figures = {"three plain copy": copied, "three catch up": sizes.log * 1024 / 1e6 / until(caught_up)}

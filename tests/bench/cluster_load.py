@@ -44,9 +44,9 @@ class KafkaAsShipped(Kafka):
 
 
 @contextlib.contextmanager
-def running(kind: type[Node], folder: Path) -> Iterator[Three]:
+def running(kind: type[Node], folder: Path, settings: dict[str, str] | None = None) -> Iterator[Three]:
     """Run three brokers of one kind for the duration of a block."""
-    nodes = Nodes(folder, kind=kind)
+    nodes = Nodes(folder, settings, kind=kind)
 
     def pids() -> dict[int, int]:
         return {node.number: node.process.pid for node in nodes.all if node.process is not None}

@@ -13,7 +13,6 @@ from pathlib import Path
 import duckdb
 import polars as pl
 import pyarrow.json
-from process import touch_memory
 
 import strandline as sl
 from strandline import demo
@@ -84,7 +83,6 @@ def main() -> None:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA")
     print("| work | wall, s | CPU, s | best peer | its wall, s | its CPU, s |\n|---|---|---|---|---|---|")
     with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as folder:
-        touch_memory(Path(folder) / "hole")
         measure(cluster, Path(folder), "flights", flights, ["origin", "dep_delay"])
         measure(cluster, Path(folder), "events", events(100_000), ["id", "score"])
 

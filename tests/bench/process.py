@@ -1,12 +1,9 @@
-"""Resources of processes on Linux, and preparations for benchmarks: the file limit, and memory that was used before."""
+"""Resources of processes on Linux, and preparations for benchmarks: the file limit, and room on the disk."""
 
 import os
 import resource
 from pathlib import Path
 
-# The memory that stays free for processes.
-FREE = 256 << 20
-STEP = 16 << 20
 # Only larger files are deleted. There are many small ones, and ext4 is slow for minutes after they are deleted.
 LARGE = 16 << 20
 
@@ -44,24 +41,8 @@ def raise_file_limit() -> int:
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
-def touch_memory(file: Path) -> None:
-    """Fill free memory with a file without blocks, which must stay until the end of the run.
-
-    A virtual machine may return free memory to its host. The first write to a page then costs many times more than
-    later ones (1.6 s/GB of system time were measured, for each of three replicas), which would distort measurements
-    after much data was written. Memory that contains a file is kept, and is used again.
-    """
-    with open("/proc/meminfo") as meminfo:
-        free = int(dict(line.split(":", 1) for line in meminfo)["MemFree"].split()[0]) << 10
-    with file.open("w+b", buffering=0) as hole:
-        hole.truncate(max(free - FREE, 0))
-        buffer = bytearray(STEP)
-        while hole.readinto(buffer):
-            pass
-
-
 def give_room(folder: Path) -> None:
-    """Delete the large files of earlier measurements to free the disk. Files without blocks stay."""
+    """Delete the large files of earlier measurements to free the disk."""
     for file in folder.rglob("*"):
         if file.is_file() and file.stat().st_blocks * 512 > LARGE:
             file.unlink()

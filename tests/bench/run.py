@@ -22,7 +22,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 from cluster import cluster  # noqa: E402
 from measures import FULL, MEASURES, QUICK, Figures, Start  # noqa: E402
 from openmessaging import HUNDRED, WORKLOADS, openmessaging  # noqa: E402
-from process import give_room, raise_file_limit, touch_memory  # noqa: E402
+from process import give_room, raise_file_limit  # noqa: E402
 
 from support.brokers import SERVER_JVM, Broker, start_kafka, start_strandline  # noqa: E402
 
@@ -313,7 +313,8 @@ def write(mark: str, lines: list[str]) -> None:
     begin, end = f"<!-- {mark}:begin -->", f"<!-- {mark}:end -->"
     before, rest = PAGE.read_text().split(begin)
     _, after = rest.split(end)
-    shorter = [line[: line.rstrip("|").rindex("|") + 1] if line.startswith("|") else line for line in lines]
+    has_targets = "to reach" in lines[0]
+    shorter = [line[: line.rstrip("|").rindex("|") + 1] if has_targets and line[:1] == "|" else line for line in lines]
     PAGE.write_text(f"{before}{begin}\n" + "\n".join(shorter) + f"\n{end}{after}")
 
 
@@ -341,8 +342,6 @@ def main() -> int:
         for name in names:
             folder = Path(tempfile.mkdtemp(prefix=f"bench-{name}-"))
             folders.append(folder)
-            if not chosen.quick:
-                touch_memory(folder / "hole")
             try:
                 if measure == CLUSTER:
                     figures = cluster(name, folder, sizes)

@@ -24,7 +24,7 @@ from pathlib import Path
 import strandline as sl
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from process import busy_seconds, cpu_seconds, touch_memory
+from process import busy_seconds, cpu_seconds
 
 from support.brokers import Broker, java_command, start_strandline
 from support.seaweed import seaweed
@@ -238,12 +238,10 @@ def main() -> None:
         "reading": lambda: reading(given.store, int(given.gb * 1e9)),
         "copying": lambda: copying(given.store, given.rounds),
     }
-    with tempfile.TemporaryDirectory() as folder:
-        touch_memory(Path(folder) / "memory")
-        for name, part in parts.items():
-            if given.only in (None, name):
-                for what, figure in part():
-                    print(f"| {what} | {figure:.3g} |", flush=True)
+    for name, part in parts.items():
+        if given.only in (None, name):
+            for what, figure in part():
+                print(f"| {what} | {figure:.3g} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -23,7 +23,6 @@ import cluster_load
 import measures
 from cluster_failures import KILLED, longest_gap
 from measures import FULL, LOAD, PYTHON, SCHEMAS, Figures, measured
-from process import touch_memory
 from run import shown, strandline
 
 from support.nodes import Ours
@@ -61,7 +60,6 @@ def main() -> None:
     chosen = parser.parse_args()
     print("| figure | old | new |\n|---|---|---|")
     with tempfile.TemporaryDirectory() as base:
-        touch_memory(Path(base) / "hole")
         for measure in chosen.only.split(","):
             found: dict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
             for index, version in list(enumerate(chosen.versions)) * chosen.rounds:

@@ -1,0 +1,177 @@
+"""The broker's cost and its tail, beside Apache Kafka, on a machine that nothing has prepared.
+
+    costs.py [--runs 5] [--peers kafka|strandline|both] [--only large,small,...] [--set KEY=VALUE] [--write]
+
+Each run starts new brokers, and the two kinds take turns. The table has the median and the range of the runs.
+"""
+
+import argparse
+import os
+import statistics
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import cluster_failures
+import cluster_load
+import measures
+import run
+from measures import FULL, GROUPS, LOAD, RECORD, TABLES, Figures, load, loaded, measured
+from process import raise_file_limit
+
+from support.brokers import Broker
+from support.topics import create, wake_groups
+
+# Records of 1 KiB in 5 GB, and in the part of them that is read again.
+PRODUCED, READ = 4_883_000, 1_000_000
+# With these settings the controller takes a silent broker for dead after two seconds.
+SHORT_SESSIONS = {"broker.session.timeout.ms": "2000", "broker.heartbeat.interval.ms": "400"}
+
+ROWS = [
+    run.Row("large cpu", "produce 5 GB of 1 KiB records, broker CPU", "s/GB", ""),
+    run.Row("large rate", "the same, throughput", "MB/s", "", more_is_better=True),
+    run.Row("replay cpu", "read the first of these 5 GB again, broker CPU", "s/GB", ""),
+    run.Row("replay rate", "the same, throughput", "MB/s", "", more_is_better=True),
+    run.Row("small cpu", "produce 5 GB in batches of 16 KiB, broker CPU", "s/GB", ""),
+    run.Row("p99", "three replicas, 50,000 records of 1,000 B a second for a minute, p99", "ms", ""),
+    run.Row("arrow", "our client reads 1 KiB records over TCP to Arrow", "MB/s", "", more_is_better=True),
+    run.Row("hung", "a leader hangs, with short sessions: longest gap between acknowledgements", "s", ""),
+    run.Row("left", "a member leaves a group of 100: until it is stable", "s", ""),
+    run.Row("connections", "5,000 idle connections, more memory", "MiB", ""),
+    run.Row("start", "start to first answer", "ms", ""),
+    run.Row("resident", "idle resident memory", "MiB", ""),
+]
+
+
+@dataclass(frozen=True)
+class Peer:
+    """Starts brokers of one kind in a folder."""
+
+    name: str
+    folder: Path
+    settings: dict[str, str]
+
+    def start(self, folder: Path) -> Broker:
+        """Start one broker."""
+        return getattr(run, self.name)(folder, self.settings)
+
+    @contextmanager
+    def one(self) -> Iterator[Broker]:
+        """Run one broker."""
+        with measures.running(self.start, self.folder) as broker:
+            yield broker
+
+    @contextmanager
+    def three(self, settings: dict[str, str]) -> Iterator[cluster_load.Three]:
+        """Run three brokers."""
+        with cluster_load.running(cluster_load.KINDS[self.name], self.folder, self.settings | settings) as three:
+            yield three
+
+
+def large(peer: Peer) -> Figures:
+    """Produce large batches, and read the oldest of them again."""
+    with peer.one() as broker:
+        create(broker.bootstrap, "large")
+        produced = loaded("produce", broker, "large", PRODUCED, RECORD, 1_000_000)
+        read = loaded("consume", broker, "large", READ)
+    found = {"large": produced, "replay": read}
+    names = {"cpu": "cpu_per_gb", "rate": "mb_per_second"}
+    return {f"{step} {name}": figures[key] for step, figures in found.items() for name, key in names.items()}
+
+
+def small(peer: Peer) -> Figures:
+    """Produce small batches."""
+    with peer.one() as broker:
+        create(broker.bootstrap, "small")
+        return {"small cpu": loaded("produce", broker, "small", PRODUCED, RECORD, 16 << 10)["cpu_per_gb"]}
+
+
+def steady(peer: Peer) -> Figures:
+    """Produce at a steady rate to three replicas."""
+    with peer.three({}) as three:
+        cluster_load.create(three, "steady")
+        return {"p99": measured(LOAD, "steady", three.bootstrap, "steady", 60, 50_000, 1_000)["p99"]}
+
+
+def arrow(peer: Peer) -> Figures:
+    """Read a topic to a table."""
+    with peer.one() as broker:
+        create(broker.bootstrap, "table")
+        load("produce", broker, "table", FULL.small, RECORD, 1_000_000)
+        return {"arrow": measured(TABLES, "read", "strandline", broker.bootstrap, "table", FULL.small, RECORD)["read"]}
+
+
+def hung(peer: Peer) -> Figures:
+    """Suspend the leader of a partition."""
+    with peer.three(SHORT_SESSIONS) as three:
+        cluster_load.create(three, "hung")
+        return {"hung": cluster_failures.longest_gap(three, "hung", "STOP", 60)}
+
+
+def left(peer: Peer) -> Figures:
+    """Let a member leave a large group."""
+    with peer.one() as broker:
+        create(broker.bootstrap, "crowd", FULL.members * 10)
+        wake_groups(broker.bootstrap)
+        return {"left": measured(GROUPS, "stable", broker.bootstrap, "crowd", FULL.members)["left"]}
+
+
+MEASURES: dict[str, Callable[[Peer], Figures]] = {
+    **{measure.__name__: measure for measure in (large, small, steady, arrow, hung, left)},
+    "connections": lambda peer: measures.connections(peer.start, peer.folder, FULL),
+    "starting": lambda peer: measures.starting(peer.start, peer.folder, measures.QUICK),
+}
+
+
+def table(found: dict[str, dict[str, list[float]]]) -> list[str]:
+    """Return the medians and the ranges in Markdown."""
+
+    def cell(runs: list[float]) -> str:
+        return "{} ({} to {})".format(*(run.shown(of(runs)) for of in (statistics.median, min, max))) if runs else "-"
+
+    lines = ["| median (range) | Apache Kafka 4.4.0 | strandline | times better |", "|---|---|---|---|"]
+    for row in ROWS:
+        theirs, ours = found["kafka"][row.figure], found["strandline"][row.figure]
+        medians = [statistics.median(runs) if runs else None for runs in (theirs, ours)]
+        better = run.times(*(reversed(medians) if row.more_is_better else medians))
+        if theirs or ours:
+            lines.append(f"| {row.label}, {row.unit} | {cell(theirs)} | {cell(ours)} | {better} |")
+    return lines
+
+
+def main() -> None:
+    """Measure, and print or write the table."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--peers", choices=["both", "kafka", "strandline"], default="both")
+    parser.add_argument("--only", default=",".join(MEASURES), help="which measures, by comma")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
+    parser.add_argument("--write", action="store_true", help="write the table into docs/benchmarks.md")
+    chosen = parser.parse_args()
+    os.environ.setdefault("STRANDLINE_BIN", str(Path(sys.executable).with_name("strandline")))
+    raise_file_limit()
+    settings = dict(setting.split("=", 1) for setting in chosen.set)
+    found: dict[str, dict[str, list[float]]] = {"kafka": defaultdict(list), "strandline": defaultdict(list)}
+    for measure in chosen.only.split(","):
+        for name in chosen.runs * (list(found) if chosen.peers == "both" else [chosen.peers]):
+            with tempfile.TemporaryDirectory(prefix=f"bench-{name}-") as folder:
+                figures = MEASURES[measure](Peer(name, Path(folder), settings))
+            # Otherwise the next run would wait while the file system frees the blocks of this one.
+            os.sync()
+            print(f"{name}: " + ", ".join(f"{key} {run.shown(value)}" for key, value in figures.items()), flush=True)
+            for key, value in figures.items():
+                found[name][key].append(value)
+    lines = [*table(found), "", f"{run.machine()} Each figure is of {chosen.runs} runs."]
+    print("\n".join(lines))
+    if chosen.write:
+        run.write("bench-costs", lines)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,136 @@
+"""Counts the instructions of the most frequent operations with callgrind, and fails if one needs 10 % more than stored.
+
+    instructions.py [--write]
+
+The noise of a shared machine hides a factor of two in time, but hardly changes these counts. They hold for the wheel of
+`pip install .` on x86-64, and leave out the kernel. `--write` stores new counts in `instructions.json`.
+
+A child process runs under callgrind. It has the broker for the requests, which this process sends, and the client for
+the other operations, whose broker is in this process. So each count is of one side only.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from groups import Member
+
+import strandline as sl
+from support import wire
+from support.wire import array, i8, i16, i32, i64, string
+
+STORED = Path(__file__).with_suffix(".json")
+ALLOWED = 1.1
+OFFSET_COMMIT = 8
+REQUESTS, RECORDS = 1_000, 20_000
+ORDER = {
+    "id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency": "EUR", "items": 3,
+    "is_paid": True, "country": "DE", "coupon": None, "at": "2026-01-01T12:00:10Z", "note": "leave it at the door",
+}  # fmt: skip
+
+
+def child(bootstrap: str) -> None:
+    """Do what each line of the standard input names, and then let callgrind write its count."""
+    with sl.Cluster() as cluster, sl.connect(bootstrap) as client, client.producer() as producer:
+
+        def send(topic: str, value: object) -> None:
+            for _ in range(RECORDS):
+                producer.send(topic, value)
+            producer.flush()
+
+        operations: dict[str, Callable[[], object]] = {
+            "send of 100 bytes": partial(send, "bytes", bytes(100)),
+            "send of a dict": partial(send, "dicts", ORDER),
+            "JSON row to Arrow": lambda: client.topic("dicts").scan(value="json", limit=RECORDS).to_pyarrow(),
+        }
+        print(cluster.bootstrap_servers, flush=True)
+        for line in sys.stdin:
+            operations.get(line.strip(), bool)()
+            # Nothing else calls this function, before which callgrind writes a file and counts from zero again.
+            os.getpgrp()
+            print(flush=True)
+
+
+def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
+    """Return functions that each send one kind of request many times."""
+    with sl.connect(bootstrap) as client:
+        client.create_topic("orders")
+        client.admin().alter_offsets("committing", {("orders", 0): 0})
+    connection, member = wire.Connection(bootstrap), Member("beating", "orders")
+
+    def repeat(frame: bytes, error_at: int) -> None:
+        for _ in range(REQUESTS):
+            connection.send(frame)
+            reply = connection.read()
+            assert isinstance(reply, bytes), reply
+            assert reply[error_at : error_at + 2] == i16(0), reply
+
+    while member.reports or not member.owned:
+        connection.write(member.request(0))
+        member.answered(wire.Reader(connection.read()[4:]))
+
+    def of_orders(fields: bytes) -> bytes:
+        return array([string("orders") + array([i32(0) + fields])])
+
+    # The error of a partition follows the correlation id, two lengths, the topic and the partition's index.
+    error_at = 4 + len(of_orders(b""))
+    batch = wire.batch([wire.record(offset, None, bytes(100)) for offset in range(10)])
+    fetch = i32(-1) + i32(0) + i32(1) + i32(1 << 20) + i8(0) + of_orders(i64(0) + i32(len(batch)))
+    commit = string("committing") + i32(-1) + string("") + of_orders(i64(1) + string(None))
+    return {
+        "Produce of ten records": partial(
+            repeat, wire.request(wire.PRODUCE, 7, wire.produce("orders", batch)), error_at
+        ),
+        "Fetch of one batch": partial(repeat, wire.request(wire.FETCH, 4, fetch), error_at + 4),
+        "ConsumerGroupHeartbeat": partial(repeat, member.request(0)[4:], 9),
+        "OffsetCommit": partial(repeat, wire.request(OFFSET_COMMIT, 5, commit), error_at + 4),
+    }
+
+
+def counted(folder: Path, bootstrap: str) -> dict[str, int]:
+    """Return the instructions of one operation of each kind."""
+    options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={folder}/count"]
+    command = ["valgrind", *options, sys.executable, __file__, "--child", bootstrap]
+    environment = {**os.environ, "PYTHONHASHSEED": "0"}
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
+    ) as process:
+
+        def count(name: str, here: Callable[[], object]) -> int:
+            here()
+            print(name, file=process.stdin, flush=True)
+            assert process.stdout.readline(), "the child has ended"
+            newest = max(folder.glob("count.*"), key=lambda file: int(file.suffix[1:]))
+            return int(re.findall(r"(?m)^(?:summary|totals): (\d+)", newest.read_text())[0])
+
+        operations = {name: (send, REQUESTS) for name, send in requests(process.stdout.readline().strip()).items()}
+        operations |= dict.fromkeys(("send of 100 bytes", "send of a dict", "JSON row to Arrow"), (bool, RECORDS))
+        # The first round includes imports and the start.
+        return {name: min(count(name, here) for _ in range(2)) // times for name, (here, times) in operations.items()}
+
+
+def main() -> int:
+    """Print the counts beside the stored ones, and return whether one is too high."""
+    with tempfile.TemporaryDirectory() as folder, sl.Cluster() as cluster:
+        counts = counted(Path(folder), cluster.bootstrap_servers)
+    if "--write" in sys.argv:
+        STORED.write_text(json.dumps(counts, indent=2) + "\n")
+    stored = json.loads(STORED.read_text())
+    for name, count in counts.items():
+        print(f"{name:25}{count:9,} instructions, {count / stored[name]:.2f} of the stored count")
+    higher = [name for name, count in counts.items() if count > ALLOWED * stored[name]]
+    if higher:
+        print(f"too many instructions: {', '.join(higher)}. If that is intended, store them with --write")
+    return int(bool(higher))
+
+
+if __name__ == "__main__":
+    sys.exit(child(sys.argv[2]) if "--child" in sys.argv else main())
