@@ -10,8 +10,8 @@
 //! Taking a cut copies a few words. Retention, compaction and the deletion of the topic may remove segments while the copy
 //! is written: their files exist for another `file.delete.delay.ms` under a new name, which the segment knows.
 //!
-//! A file with two names is never changed: truncation and compaction write new files, and opening a log gives its last
-//! segment a file of its own ([`unshare`](super::fs::unshare)).
+//! A file with two names is never changed: truncation and compaction write new files, opening a log gives its last
+//! segment a file of its own ([`unshare`](super::fs::unshare)), and so does each write to an index.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

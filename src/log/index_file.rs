@@ -2,7 +2,7 @@
 //!
 //! Entries are appended in memory and written to the file when the index is flushed. So an append to the log costs no
 //! disk call for the index. The file grows at its end or is replaced by a new one. It never shrinks, because a reader
-//! may have mapped it. This module does not interpret the entries.
+//! may have mapped it, and it is replaced if a copy of the log shares it. This module does not interpret the entries.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -131,12 +131,14 @@ impl IndexFile {
             && *written != Some(entries.len())
         {
             self.unsynced.store(true, Ordering::Release);
+            let is_shared =
+                || self.handles.fs().stat(&self.file.path()).map(|stat| stat.is_some_and(|it| it.is_linked));
             match written {
-                Some(written) => {
+                Some(written) if !is_shared()? => {
                     let file = self.file.file()?;
                     file.write_at(*written as u64, &mut [IoSlice::new(&entries[*written..])])?;
                 }
-                None => {
+                _ => {
                     self.file.close();
                     replace_file(self.handles.fs().as_ref(), &self.file.path(), entries, Durability::Lazy)?;
                 }

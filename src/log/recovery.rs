@@ -288,7 +288,7 @@ impl Opening {
             }
         }
         if let Some(last) = segments.last() {
-            self.unshare_files(last)?;
+            self.unshare_file(last)?;
         }
         if cut {
             // Otherwise the next power loss could bring back what was dropped.
@@ -308,16 +308,12 @@ impl Opening {
         Ok(segments)
     }
 
-    /// Gives the active segment files of its own. If a copy of the log shares them, it must not see later appends.
-    fn unshare_files(&self, active: &Segment) -> Result<(), StorageError> {
+    /// Gives the active segment a file of its own. If a copy of the log shares it, that must not see later appends.
+    fn unshare_file(&self, active: &Segment) -> Result<(), StorageError> {
         let log = active.path();
-        if !self.fs().stat(&log).map_err(StorageError::io("reading", &log))?.is_some_and(|stat| stat.is_linked) {
-            return Ok(());
-        }
-        active.close();
-        for suffix in SUFFIXES {
-            let path = segment::path(&self.options.dir, active.base_offset(), suffix);
-            unshare(self.fs(), &path).map_err(StorageError::io("copying", &path))?;
+        if self.fs().stat(&log).map_err(StorageError::io("reading", &log))?.is_some_and(|stat| stat.is_linked) {
+            active.close();
+            unshare(self.fs(), &log).map_err(StorageError::io("copying", &log))?;
         }
         Ok(())
     }

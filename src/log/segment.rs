@@ -99,7 +99,8 @@ impl Segment {
     fn new(handles: &Handles, dir: &Path, base_offset: Offset, size: u64, shape: Shape, fresh: bool) -> Segment {
         let index = |suffix| {
             let handle = handles.handle(path(dir, base_offset, suffix));
-            if fresh { IndexFile::fresh(handles, handle) } else { IndexFile::closed(handles, handle) }
+            // The index files of an empty segment may be those from before a truncation.
+            if fresh || size == 0 { IndexFile::fresh(handles, handle) } else { IndexFile::closed(handles, handle) }
         };
         Segment {
             base_offset,

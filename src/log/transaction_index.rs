@@ -18,7 +18,7 @@ use strandline_common::ids::{Offset, ProducerId};
 
 use super::error::{Damage, StorageError};
 use super::fs::handles::Handles;
-use super::fs::{Durability, OpenMode, read_file, remove_if_there, replace_file};
+use super::fs::{Durability, OpenMode, read_file, remove_if_there, replace_file, unshare};
 use super::producer_state::CompletedTxn;
 use super::segment::{self, TXN_INDEX};
 
@@ -86,6 +86,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, Damage> {
 pub(crate) fn append(handles: &Handles, dir: &Path, base: Offset, aborted: &AbortedTxn) -> Result<(), StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
     let write = || {
+        unshare(handles.fs().as_ref(), &path)?;
         let file = handles.fs().open(&path, OpenMode::Create)?;
         file.write_at(file.len()?, &mut [IoSlice::new(&aborted.encode())])
     };

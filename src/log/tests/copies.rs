@@ -1,5 +1,6 @@
 //! What copies of a log need: closing a segment without a wait, shared segments, and the end of the log at a moment.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,8 +8,9 @@ use strandline_common::ids::Uuid;
 use strandline_record::EndTxnMarker;
 
 use super::*;
-use crate::fs::memory::MemoryFs;
-use crate::{Origin, shared_offsets};
+use crate::fs::memory::{MemoryFs, Sharing};
+use crate::fs::read_file;
+use crate::{Origin, copy_log, shared_offsets};
 
 const PRODUCER: ProducerState = ProducerState { id: 7, epoch: 0, base_sequence: 0 };
 
@@ -92,4 +94,58 @@ fn a_log_ends_at_a_moment_behind_the_transactions_that_ended_by_then() {
     assert_eq!(log.last_stable_offset(), log.log_end_offset());
     let left = log.reader().read(5, 1000, Offset::MAX, true).unwrap();
     assert_eq!(records(&left.records), [(5, "5".to_owned())]);
+}
+
+#[test]
+fn no_truncation_lets_a_copy_change_the_files_of_its_origin() {
+    for offset in (0..9).rev() {
+        let memory = MemoryFs::new();
+        memory.set_sharing(Sharing::Names);
+        let fs: SharedFs = Arc::new(memory);
+        let config = LogConfig { index_interval_bytes: 0, ..small() };
+        let (mut log, _) = Log::open(options(&fs, "/origin", config.clone())).unwrap();
+        // Compaction has left a gap at the start, so that a truncation can leave the first segment empty.
+        let mut late = batch_at(NOW + 50, &["first"]).to_vec();
+        late[..8].copy_from_slice(&2_i64.to_be_bytes());
+        log.append_as_follower(late.into(), NOW).unwrap();
+        for sequence in 0..2 {
+            write(&mut log, NOW + 60, sequence);
+            end(&mut log, NOW + 60, false);
+            log.append_as_leader(batch_at(NOW + 70, &["plain"]), 0, NOW).unwrap();
+            log.roll(NOW).unwrap();
+        }
+        log.close(NOW).unwrap();
+        let files = || -> BTreeMap<_, _> {
+            let read = |name: &str| read_file(fs.as_ref(), &Path::new("/origin").join(name), 1 << 20).unwrap();
+            fs.list(Path::new("/origin"))
+                .unwrap()
+                .into_iter()
+                .map(|entry| (entry.name.clone(), read(&entry.name)))
+                .collect()
+        };
+        let before = files();
+        copy_log(fs.as_ref(), Path::new("/origin"), Path::new("/copy")).unwrap();
+        let reopen = || Log::open(LogOptions { clean: true, ..options(&fs, "/copy", config.clone()) }).unwrap().0;
+        let mut copy = reopen();
+        copy.truncate_to(offset, NOW).unwrap();
+        copy.close(NOW).unwrap();
+
+        let mut copy = reopen();
+        let (first, is_empty) = (copy.log_end_offset(), copy.reader().size() == 0);
+        for _ in 0..2 {
+            copy.append_as_leader(batch_at(NOW + 5, &["new"]), 0, NOW).unwrap();
+        }
+        let producer = ProducerState { id: 8, ..PRODUCER };
+        let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
+        builder.append(NOW, None, Some(b"value"), std::iter::empty());
+        copy.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
+        let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, producer.id, producer.epoch);
+        copy.append(marker.unwrap(), 0, Origin::Coordinator, NOW).unwrap();
+        copy.close(NOW).unwrap();
+        assert_eq!(files(), before, "truncated to {offset}");
+        if is_empty {
+            let newest = reopen().reader().max_timestamp_offset().unwrap().map(|found| (found.timestamp, found.offset));
+            assert_eq!(newest, Some((NOW + 5, first)), "truncated to {offset}");
+        }
+    }
 }
